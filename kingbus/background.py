@@ -3,14 +3,11 @@
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
-
-_T = TypeVar("_T")
 
 
-def run_in_daemon_thread(work: Callable[[], _T]) -> Future[_T]:
+def run_in_daemon_thread[T](work: Callable[[], T]) -> Future[T]:
     """Run `work` in a daemon thread, which does not keep the command from exiting, and return its future."""
-    future: Future[_T] = Future()
+    future: Future[T] = Future()
 
     def run() -> None:
         try:

@@ -19,7 +19,6 @@ _ARGUMENT_CHARS_MAX: Final = 100_000
 _SET_PATTERN: Final = re.compile(
     rf"(?<![\w-])(?:{UUID}:\w|\d++-\d++-\d)"
     # MySQL puts a line break after each comma. A set that was cut elsewhere ends with dots.
-    # The group is not possessive, because Python 3.11.2 then keeps a part of an alternative that has failed.
     r"(?:[\w-]++|:(?=\w)|\.\.(?=\d)|,(?:\s|\\n)?(?=[0-9a-fA-F]{1,10}(?:-|\.\.\.)))*(?:[,:]?\.\.\.)?"
 )
 _COMMAND_BEFORE_PATTERN: Final = re.compile(r"(?:kingbus(?: [^\s`]*[^\s`,;:.])* |--[a-z-]+ |['\"]\+?)\Z")

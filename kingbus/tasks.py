@@ -1,22 +1,19 @@
 """Runs two trio tasks against each other."""
 
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 import trio
 
-_Result = TypeVar("_Result")
 
-
-async def race(main: Callable[[], Awaitable[_Result]], other: Callable[[], Awaitable[_Result]]) -> _Result:
+async def race[Result](main: Callable[[], Awaitable[Result]], other: Callable[[], Awaitable[Result]]) -> Result:
     """Run both functions until one ends, cancel the other, and return the result.
 
     If either raises, the first exception is raised as it is, without an exception group.
     """
-    results: list[_Result] = []
+    results: list[Result] = []
     failures: list[Exception] = []
 
-    async def run(task: Callable[[], Awaitable[_Result]]) -> None:
+    async def run(task: Callable[[], Awaitable[Result]]) -> None:
         try:
             results.append(await task())
         except Exception as error:  # noqa: BLE001 - raised again below, outside of the nursery

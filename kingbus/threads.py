@@ -6,13 +6,8 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from time import perf_counter
-from typing import TypeVar, TypeVarTuple
 
 import trio
-
-_Ts = TypeVarTuple("_Ts")
-_T = TypeVar("_T")
-_U = TypeVar("_U")
 
 CONSECUTIVE_SLOW_LOG_WRITES_MAX = 3
 """The event loop normally blocks briefly for each small Raft log write, to save a task switch.
@@ -36,7 +31,7 @@ class BlockingCallRunner:
         self._limiter = trio.CapacityLimiter(threads)
         self._abandoned = abandoned
 
-    async def __call__(self, function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
+    async def __call__[*Ts, T](self, function: Callable[[*Ts], T], *args: *Ts) -> T:
         return await trio.to_thread.run_sync(function, *args, limiter=self._limiter, abandon_on_cancel=self._abandoned)
 
 
@@ -64,7 +59,7 @@ class RaftLogWriterThread:
         self._thread = threading.Thread(target=self._run_writer_loop, name="log writer", daemon=True)
         self._thread.start()
 
-    def run(self, write: Callable[[_T, _U], None], first: _T, second: _U) -> bool:
+    def run[T, U](self, write: Callable[[T, U], None], first: T, second: U) -> bool:
         self._job, self._is_writing = (write, first, second), True
         waits = self._slow_writes < CONSECUTIVE_SLOW_LOG_WRITES_MAX
         self._begun.release()

@@ -182,7 +182,7 @@ class RelayUserAccount:
     """The stored digest for the fast authentication path of `caching_sha2_password`, or None if the user must complete
     a full authentication first.
     """
-    retained: "RelayUserAccount | None" = field(default=None, repr=False)
+    retained: RelayUserAccount | None = field(default=None, repr=False)
     """The same user with the secondary password that RETAIN CURRENT PASSWORD has kept, if any."""
     tables: tuple[str, ...] = ()
     """The name patterns of the tables whose changes this user may receive. An empty tuple allows all tables."""
@@ -196,7 +196,7 @@ class RelayUserAccount:
         """The key, made of user name and host, under which the cluster stores this account."""
         return account_key(self.name, self.host.text)
 
-    def accepts_same_passwords_as(self, other: "RelayUserAccount") -> bool:
+    def accepts_same_passwords_as(self, other: RelayUserAccount) -> bool:
         """Return whether this account and `other` have identical password hashes, for both the current and the
         secondary password (RETAIN CURRENT PASSWORD).
         """
@@ -208,7 +208,7 @@ class RelayUserAccount:
             others.password_verifier,
         )
 
-    def shares_any_password_with(self, other: "RelayUserAccount") -> bool:
+    def shares_any_password_with(self, other: RelayUserAccount) -> bool:
         """Return whether `other` has this user's current or secondary password (RETAIN CURRENT PASSWORD).
 
         Only the stored hashes can be compared, so equal passwords with different salts are recognized only if both

@@ -500,7 +500,7 @@ def _translate_log_read_errors(name: str) -> Iterator[None]:
     """Convert errors from reading the log into ArchiveStorageError, which the archive's status shows."""
     try:
         yield
-    except (ArchiveError, PurgedWhileReadingError):
+    except ArchiveError, PurgedWhileReadingError:
         raise
     except KingbusError as error:
         raise ArchiveStorageError(f"{name} cannot be read: {error}") from error

@@ -15,7 +15,7 @@ import re
 from collections.abc import Callable, Collection
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from azure.core import MatchConditions
 from azure.core.exceptions import AzureError, HttpResponseError, ServiceRequestError, ServiceResponseError
@@ -85,8 +85,6 @@ _CAUSES_AND_HINTS: Final = {
     ),
 }
 
-_T = TypeVar("_T")
-
 
 class _RefusedError(ArchiveStorageError):
     """The service answered with an error, which has this `code`."""
@@ -150,7 +148,7 @@ class AzureStore:
 
         self._request_unless(_NOT_FOUND_CODES, "DELETE", key, delete_blob)
 
-    def start_upload(self, key: str) -> "AzureUpload":
+    def start_upload(self, key: str) -> AzureUpload:
         lists = self._request_unless(
             _NOT_FOUND_CODES | _MAY_EXIST_CODES, "upload", key, lambda blob: blob.get_block_list("uncommitted")
         )
@@ -183,9 +181,9 @@ class AzureStore:
                 raise ArchiveObjectConflictError(f"{self.display_location}{key} exists already") from None
             raise
 
-    def _request_unless(
-        self, codes: Collection[str], what: str, key: str, call: Callable[[BlobClient], _T]
-    ) -> _T | None:
+    def _request_unless[T](
+        self, codes: Collection[str], what: str, key: str, call: Callable[[BlobClient], T]
+    ) -> T | None:
         """Make a request about one blob. Return None if the service answers with one of these error codes."""
         try:
             return self._request(what, key, lambda container: call(container.get_blob_client(self._prefix + key)))
@@ -194,7 +192,7 @@ class AzureStore:
                 raise
             return None
 
-    def _request(self, what: str, key: str, call: Callable[[ContainerClient], _T]) -> _T:
+    def _request[T](self, what: str, key: str, call: Callable[[ContainerClient], T]) -> T:
         place, login = f"{what} {self.display_location}{key}", None
         try:
             container, login = self._connection.client()

@@ -5,7 +5,7 @@ belongs to.
 """
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 import zstandard
 
@@ -17,7 +17,6 @@ reading can begin in the middle of a file.
 """
 ZSTD_LEVEL: Final = 3
 FILE_SUFFIX_BY_COMPRESSION: Final = {"none": "", "zstd": ".zst"}
-_T = TypeVar("_T")
 
 
 def compress_chunk(chunk: bytes, compression: str) -> bytes:
@@ -45,7 +44,7 @@ def decompress_chunk(data: bytes, compression: str, size: int) -> bytes:
     return chunk
 
 
-def read_with_retry_on_damage(read: Callable[[], bytes], use: Callable[[bytes], _T]) -> _T:
+def read_with_retry_on_damage[T](read: Callable[[], bytes], use: Callable[[bytes], T]) -> T:
     """Read archive data with `read` and return `use(data)`. If `use` raises DamagedObjectError, read the data once
     more.
 

@@ -64,7 +64,7 @@ class DirectoryStore:
         upload.put(data)
         upload.finish()
 
-    def start_upload(self, key: str) -> "DirectoryUpload":
+    def start_upload(self, key: str) -> DirectoryUpload:
         path = self._path_for_key(key)
         try:
             self._require_mounted()

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -58,7 +58,6 @@ CATALOGUE_CACHE_SECONDS: Final = 5.0
 was loaded less than this many seconds ago.
 """
 
-_T = TypeVar("_T")
 _log = get_logger("archive")
 
 
@@ -248,7 +247,7 @@ class ArchiveAwareBinlogDumper:
 
         return await self._read_archive_with_retries(once, request)
 
-    async def _read_archive_with_retries(self, call: Callable[[], Awaitable[_T]], request: DumpRequest) -> _T:
+    async def _read_archive_with_retries[T](self, call: Callable[[], Awaitable[T]], request: DumpRequest) -> T:
         """Run an archive read for a replica, retrying after each ArchiveStorageError. Re-raise the error once the retry
         timeout or the replica's heartbeat period would be exceeded.
         """

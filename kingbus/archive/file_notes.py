@@ -33,7 +33,7 @@ def decode_search_summary(notes: str) -> BinlogContentSummary | None:
         if not 0 <= zstandard.frame_content_size(frame) <= _DECOMPRESSED_BYTES_MAX:
             return None
         return BinlogContentSummary.decode(zstandard.ZstdDecompressor().decompress(frame))
-    except (ValueError, zstandard.ZstdError):
+    except ValueError, zstandard.ZstdError:
         return None
 
 

@@ -23,7 +23,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import google_crc32c
 import requests
@@ -44,8 +44,6 @@ RETRY_PAUSE_SECONDS: Final = 0.5
 _CONTENT_TYPE: Final = "application/octet-stream"
 _END_OF_OBJECT: Final = b""
 """Follows the digest of an upload's last part."""
-
-_Result = TypeVar("_Result")
 
 
 class GcsStore:
@@ -137,7 +135,7 @@ class GcsStore:
 
         self.call("DELETE", key, request)
 
-    def start_upload(self, key: str) -> "GcsUpload":
+    def start_upload(self, key: str) -> GcsUpload:
         return GcsUpload(self, key, self.interrupted.pop(key, _Progress()))
 
     def abort_stale_uploads(self, prefix: str, older_than_seconds: float) -> int:
@@ -153,7 +151,7 @@ class GcsStore:
         """Return the existing object that a write was refused for, or None if the refusal has another cause."""
         return self._find(key) if error.status == 412 else None
 
-    def call(self, what: str, key: str, request: Callable[[], _Result]) -> _Result:
+    def call[Result](self, what: str, key: str, request: Callable[[], Result]) -> Result:
         """Run `request`, and repeat it after a transient failure. Raises ArchiveStorageError.
 
         The error is raised outside the handlers, so that its chain has no exception with an upload's address.

@@ -127,7 +127,7 @@ def _read_refusal(reply: requests.Response, secrets: list[str]) -> RefusedError:
         error = reply.json()["error"]
         text = str(error["message"])
         reason = str(error["errors"][0]["reason"])
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         pass
     for secret in secrets:
         text = text.replace(secret, "***")

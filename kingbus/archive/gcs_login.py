@@ -97,7 +97,7 @@ class GcsLogin:
                 self._credentials.token = None
             self._lock.release()
 
-    def _renew_credentials(self, request: "_LoginRequest") -> None:
+    def _renew_credentials(self, request: _LoginRequest) -> None:
         file = self._file or _gcloud_file()
         if file is None:
             if self._credentials is None:

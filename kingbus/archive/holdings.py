@@ -17,11 +17,11 @@ class Holdings:
     def __bool__(self) -> bool:
         return bool(self.files) or self.end != NO_END
 
-    def missing_from(self, other: Self) -> "Holdings":
+    def missing_from(self, other: Self) -> Holdings:
         """Return the part of these holdings that `other` lacks."""
         return Holdings(self.files - other.files, self.end if self.end > other.end else NO_END)
 
-    def shared_with(self, other: Self) -> "Holdings":
+    def shared_with(self, other: Self) -> Holdings:
         """Return the part of these holdings that `other` has too."""
         return Holdings(self.files & other.files, min(self.end, other.end))
 

@@ -140,7 +140,7 @@ class LossWatch:
         file = next((each for each in files if stored_bytes(each) >= COLD_OBJECT_BYTES_MIN), files[0])
         try:
             self._store.get(file.key, 0, 1)
-        except (ArchiveEncryptionKeyError, DamagedObjectError):
+        except ArchiveEncryptionKeyError, DamagedObjectError:
             return ""  # These have problems of their own.
         except ArchiveStorageError as error:
             return "" if self._store.size(file.key) is None else str(error)

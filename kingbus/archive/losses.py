@@ -58,7 +58,7 @@ class ArchiveRecord:
             return cls(
                 settings=settings, kept=kept, lost=unpack_ordinals(fields["lost"]), noticed=int(fields["noticed"])
             )
-        except (ValueError, LookupError, TypeError):
+        except ValueError, LookupError, TypeError:
             return cls(settings=settings)
 
 

@@ -126,7 +126,7 @@ class BinlogPieceSet:
         level = piece.merge_level if piece.ends_at_transaction_end else "part"
         return f"{PARTIAL_UPLOADS_KEY_PREFIX}{self.ordinal:010}-{self.name}-{piece.start:012}-{piece.end:012}-{level}"
 
-    def copy_with_partial_upload(self, piece: BinlogPiece) -> "BinlogPieceSet":
+    def copy_with_partial_upload(self, piece: BinlogPiece) -> BinlogPieceSet:
         return BinlogPieceSet(self.ordinal, self.name, {*self.all, piece})
 
     def plan_merge_of_partial_uploads(self, bytes_max: int) -> BinlogPiece | None:

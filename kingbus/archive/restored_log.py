@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from threading import Event
-from typing import Final, TypeVar, TypeVarTuple
+from typing import Final
 
 from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.errors import ArchiveEncryptionKeyError, ArchiveStorageError, DamagedObjectError
@@ -63,8 +63,6 @@ attempt is at least this many seconds.
 
 _FileChunk = tuple[ArchivedFile, bytes]
 _RetryWaitCallback = Callable[[float, ArchiveStorageError], object]
-_Ts = TypeVarTuple("_Ts")
-_T = TypeVar("_T")
 
 
 class RestoredLogWriter:
@@ -312,7 +310,7 @@ def _iter_chunks_with_prefetch(
         yield next_read()
 
 
-def _download_with_retries(read: Callable[[], _T], pause: _RetryWaitCallback) -> _T:
+def _download_with_retries[T](read: Callable[[], T], pause: _RetryWaitCallback) -> T:
     for seconds in RETRY_DELAYS:
         try:
             return read()
@@ -343,5 +341,5 @@ def _is_object_missing(store: Store, file: ArchivedFile) -> bool:
         return False
 
 
-async def _forbid_thread_use(function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
+async def _forbid_thread_use[*Ts, T](function: Callable[[*Ts], T], *args: *Ts) -> T:
     raise AssertionError(f"nobody reads while a log is restored: {function} {args}")

@@ -112,7 +112,7 @@ class S3Store:
                 try:
                     self._read_remaining_range(key, start, size_max, data)
                     break
-                except (BotoCoreError, OSError, ValueError):
+                except BotoCoreError, OSError, ValueError:
                     if not left or time.monotonic() > deadline:
                         raise
         return bytes(data)
@@ -168,7 +168,7 @@ class S3Store:
         with self._translate_s3_errors("DELETE", key):
             self._client.delete_object(**self._bucket_and_key(key))
 
-    def start_upload(self, key: str) -> "S3Upload":
+    def start_upload(self, key: str) -> S3Upload:
         with self._translate_s3_errors("upload", key):
             known = self._unfinished.get(key) or self._find_unfinished_upload(key)
             if known is None:
@@ -177,7 +177,7 @@ class S3Store:
             self._unfinished[key] = known
             return S3Upload(self, key, known)
 
-    def _find_unfinished_upload(self, key: str) -> "_UnfinishedUpload | None":
+    def _find_unfinished_upload(self, key: str) -> _UnfinishedUpload | None:
         """Find the newest unfinished S3 multipart upload of this key, so that it can be resumed. An earlier process or
         another cluster member may have started the upload.
         """
@@ -212,7 +212,7 @@ class S3Store:
                 raise
         return found
 
-    def _list_uploaded_parts(self, key: str, upload: str) -> "dict[int, _UploadedPart] | None":
+    def _list_uploaded_parts(self, key: str, upload: str) -> dict[int, _UploadedPart] | None:
         """Return the uploaded parts of an S3 multipart upload, by part number. Return None if the upload no longer
         exists, or if the store does not allow listing its parts.
         """
@@ -256,7 +256,7 @@ class S3Store:
             if _s3_error_code(error) not in _NOT_FOUND_ERROR_CODES | _ACCESS_DENIED_ERROR_CODES:
                 raise
 
-    def send_part(self, key: str, known: "_UnfinishedUpload", number: int, data: bytes) -> str:
+    def send_part(self, key: str, known: _UnfinishedUpload, number: int, data: bytes) -> str:
         """Send one part of an S3 multipart upload, and return the part's ETag."""
         with self._translate_s3_errors("upload", key):
             try:
@@ -275,7 +275,7 @@ class S3Store:
                 raise
             return str(reply["ETag"])
 
-    def complete_multipart_upload(self, key: str, known: "_UnfinishedUpload", tags: list[str]) -> None:
+    def complete_multipart_upload(self, key: str, known: _UnfinishedUpload, tags: list[str]) -> None:
         """Complete a multipart upload for `S3Upload`, from the parts with these ETags."""
         parts = [{"PartNumber": at, "ETag": tag} for at, tag in enumerate(tags, start=1)]
         with self._translate_s3_errors("upload", key):
@@ -295,7 +295,7 @@ class S3Store:
                 raise
         self._unfinished.pop(key, None)
 
-    def _abort_upload_and_raise(self, key: str, known: "_UnfinishedUpload", error: ClientError) -> None:
+    def _abort_upload_and_raise(self, key: str, known: _UnfinishedUpload, error: ClientError) -> None:
         self._abort_multipart_upload(key, known.upload_id)
         raise ArchiveStorageError(
             f"{self.display_location}{key}: {_error_text(error)}; restarting the upload"
@@ -349,7 +349,7 @@ class S3Upload:
     already has are not sent again.
     """
 
-    def __init__(self, store: S3Store, key: str, known: "_UnfinishedUpload") -> None:
+    def __init__(self, store: S3Store, key: str, known: _UnfinishedUpload) -> None:
         self._store = store
         self._key = key
         self._known = known

@@ -32,6 +32,6 @@ def find_cluster_traces(store: Store) -> ClusterTraces:
 def _is_imported(store: Store, key: str) -> bool:
     try:
         origin = ArchivedFileCatalogue(store).read_entry(key).origin
-    except (ArchiveEncryptionKeyError, DamagedObjectError):
+    except ArchiveEncryptionKeyError, DamagedObjectError:
         return False
     return origin.is_imported and not origin.relay_identity_seed

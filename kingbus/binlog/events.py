@@ -70,7 +70,7 @@ class FormatDescription:
         return CRC_BYTES if self.checksum is ChecksumAlgorithm.CRC32 else 0
 
     @classmethod
-    def decode(cls, event: BytesLike) -> "FormatDescription":
+    def decode(cls, event: BytesLike) -> FormatDescription:
         """Decode a FORMAT_DESCRIPTION event. Raises MalformedEventError.
 
         From MySQL 5.6.1 on, the event ends with the algorithm byte and a CRC, even if checksums are off.
@@ -120,7 +120,7 @@ class RotateEvent:
     file_name: str
 
     @classmethod
-    def decode(cls, event: BytesLike, *, crc_bytes: int) -> "RotateEvent":
+    def decode(cls, event: BytesLike, *, crc_bytes: int) -> RotateEvent:
         """Decode a ROTATE event. Raises MalformedEventError."""
         end = len(event) - crc_bytes
         if end <= EVENT_HEADER_BYTES + 8:
@@ -148,7 +148,7 @@ class GtidEvent:
     """
 
     @classmethod
-    def decode(cls, event: BytesLike, *, crc_bytes: int) -> "GtidEvent":
+    def decode(cls, event: BytesLike, *, crc_bytes: int) -> GtidEvent:
         """Decode a plain, anonymous or tagged GTID event. Raises MalformedEventError."""
         type_, end = event[4], len(event) - crc_bytes
         if type_ == EventType.GTID_TAGGED:
@@ -357,7 +357,7 @@ class QueryEventContext:
     """The client's collation, which gives the statement's character set; 0 if unknown."""
 
     @classmethod
-    def decode(cls, event: BytesLike, *, crc_bytes: int) -> "QueryEventContext":
+    def decode(cls, event: BytesLike, *, crc_bytes: int) -> QueryEventContext:
         """Decode the default schema and the status variables of a QUERY event, without its SQL text. Raises
         MalformedEventError.
         """
@@ -424,7 +424,7 @@ class HeartbeatEvent:
     """
 
     @classmethod
-    def decode(cls, event: BytesLike, *, crc_bytes: int) -> "HeartbeatEvent":
+    def decode(cls, event: BytesLike, *, crc_bytes: int) -> HeartbeatEvent:
         """Decode a heartbeat event of either version. Raises MalformedEventError."""
         end = len(event) - crc_bytes
         if end < EVENT_HEADER_BYTES:

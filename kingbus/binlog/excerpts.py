@@ -43,10 +43,10 @@ class Excerpt:
     def __len__(self) -> int:
         return self.stop - self.start
 
-    def first(self, size: int) -> "Excerpt":
+    def first(self, size: int) -> Excerpt:
         return Excerpt(self.source, self.start, min(self.start + size, self.stop))
 
-    def after(self, size: int) -> "Excerpt":
+    def after(self, size: int) -> Excerpt:
         return Excerpt(self.source, min(self.start + size, self.stop), self.stop)
 
     async def read_piece(self) -> BytesLike:

@@ -71,7 +71,7 @@ class _GtidNumberIntervals:
 
     __slots__ = ("_text", "_texts", "ends", "starts")
 
-    def __init__(self, starts: "array[int]", ends: "array[int]") -> None:
+    def __init__(self, starts: array[int], ends: array[int]) -> None:
         self.starts = starts
         self.ends = ends
         # This caches the text form (like `1-5:7:`) of the leading GTID intervals, so that a large set is not formatted
@@ -82,17 +82,17 @@ class _GtidNumberIntervals:
         self._texts = 0
 
     @classmethod
-    def of(cls, start: int, end: int) -> "_GtidNumberIntervals":
+    def of(cls, start: int, end: int) -> _GtidNumberIntervals:
         """Create a set with the single interval [start, end)."""
         return cls(array("Q", (start,)), array("Q", (end,)))
 
     @classmethod
-    def from_numpy(cls, starts: _Uint64Array, ends: _Uint64Array) -> "_GtidNumberIntervals":
+    def from_numpy(cls, starts: _Uint64Array, ends: _Uint64Array) -> _GtidNumberIntervals:
         """Create a set from arrays of intervals that are already in order."""
         return cls(array("Q", starts.tobytes()), array("Q", ends.tobytes()))
 
     @classmethod
-    def decode(cls, view: memoryview, at: int, count: int) -> "_GtidNumberIntervals | None":
+    def decode(cls, view: memoryview, at: int, count: int) -> _GtidNumberIntervals | None:
         """Decode `count` GTID intervals (at least one) from MySQL's binary format, at offset `at`.
         Return None if the intervals are unsorted, overlapping or out of range.
         """
@@ -113,7 +113,7 @@ class _GtidNumberIntervals:
     def __len__(self) -> int:
         return len(self.starts)
 
-    def copy(self) -> "_GtidNumberIntervals":
+    def copy(self) -> _GtidNumberIntervals:
         return _GtidNumberIntervals(self.starts[:], self.ends[:])
 
     def _as_numpy_views(self) -> tuple[_Uint64Array, _Uint64Array]:
@@ -161,24 +161,24 @@ class _GtidNumberIntervals:
         at = bisect_right(self.ends, start)
         return at < len(self.starts) and self.starts[at] < end
 
-    def contains(self, other: "_GtidNumberIntervals") -> bool:
+    def contains(self, other: _GtidNumberIntervals) -> bool:
         count = len(other.starts)
         if count == 1:  # Take a shortcut for a single interval, which is the usual case.
             return self.has(other.starts[0], other.ends[0])
         if count < _BULK or count * 16 < len(self.starts):
-            return all(map(self.has, other.starts, other.ends))
+            return all(map(self.has, other.starts, other.ends, strict=False))
         starts, ends = self._as_numpy_views()
         first, last = other._as_numpy_views()
         at = np.searchsorted(starts, first, side="right")
         return bool(at.all() and (ends[at - 1] >= last).all())
 
-    def union(self, other: "_GtidNumberIntervals") -> "_GtidNumberIntervals":
+    def union(self, other: _GtidNumberIntervals) -> _GtidNumberIntervals:
         if not self.starts or not other.starts:
             return (self if self.starts else other).copy()
         return self.union_of_all((self, other))
 
     @classmethod
-    def union_of_all(cls, parts: "Sequence[_GtidNumberIntervals]") -> "_GtidNumberIntervals":
+    def union_of_all(cls, parts: Sequence[_GtidNumberIntervals]) -> _GtidNumberIntervals:
         """Return the union of several sets, none of which may be empty."""
         starts = np.concatenate([part._as_numpy_views()[0] for part in parts])
         ends = np.concatenate([part._as_numpy_views()[1] for part in parts])
@@ -189,7 +189,7 @@ class _GtidNumberIntervals:
         stops = np.append(begins[1:], True)
         return cls.from_numpy(starts[begins], reach[stops])
 
-    def subtract(self, other: "_GtidNumberIntervals") -> "_GtidNumberIntervals":
+    def subtract(self, other: _GtidNumberIntervals) -> _GtidNumberIntervals:
         if not other.starts:
             return self.copy()
         # Return early if `other` contains all of these GTID intervals, so that the difference is empty. This check is
@@ -202,10 +202,10 @@ class _GtidNumberIntervals:
         holes = np.append(_UINT64_ZERO, ends), np.append(starts, _GTID_NUMBER_LIMIT)
         return self._intersect_arrays(*holes)
 
-    def intersect(self, other: "_GtidNumberIntervals") -> "_GtidNumberIntervals":
+    def intersect(self, other: _GtidNumberIntervals) -> _GtidNumberIntervals:
         return self._intersect_arrays(*other._as_numpy_views())
 
-    def _intersect_arrays(self, starts: _Uint64Array, ends: _Uint64Array) -> "_GtidNumberIntervals":
+    def _intersect_arrays(self, starts: _Uint64Array, ends: _Uint64Array) -> _GtidNumberIntervals:
         """Return the intersection of this set with the intervals given by `starts` and `ends`, which must be sorted and
         must not touch.
 
@@ -222,13 +222,13 @@ class _GtidNumberIntervals:
         )
         return self.from_numpy(begins, stops)
 
-    def overlaps(self, other: "_GtidNumberIntervals") -> bool:
+    def overlaps(self, other: _GtidNumberIntervals) -> bool:
         few, many = (self, other) if len(self.starts) < len(other.starts) else (other, self)
         count = len(few.starts)
         if count == 1:
             return many.overlaps_interval(few.starts[0], few.ends[0])
         if count < _BULK or count * 16 < len(many.starts):
-            return any(map(many.overlaps_interval, few.starts, few.ends))
+            return any(map(many.overlaps_interval, few.starts, few.ends, strict=False))
         starts, ends = many._as_numpy_views()
         first, last = few._as_numpy_views()
         at = np.searchsorted(ends, first, side="right")
@@ -250,7 +250,7 @@ class _GtidNumberIntervals:
             self._text += _format_many_intervals(*(each[self._texts : last] for each in self._as_numpy_views()))
             self._texts = last
         elif self._texts < last:
-            more = map(_format_interval, self.starts[self._texts : last], self.ends[self._texts : last])
+            more = map(_format_interval, self.starts[self._texts : last], self.ends[self._texts : last], strict=False)
             self._text += "".join(f"{each}:" for each in more)
             self._texts = last
         return self._text + _format_interval(self.starts[last], self.ends[last])
@@ -312,7 +312,7 @@ class GtidSet:
         self._groups: dict[tuple[bytes, str], _GtidNumberIntervals] = {}
 
     @classmethod
-    def parse(cls, text: str) -> "GtidSet":
+    def parse(cls, text: str) -> GtidSet:
         """Parse MySQL's text form, `uuid:1-5:7:tag:3,uuid:…`, ignoring white space.
 
         Raises MalformedGtidSetError, which names the wrong part.
@@ -428,7 +428,7 @@ class GtidSet:
         return sum(map(len, self._groups.values()))
 
     @classmethod
-    def decode(cls, data: bytes | bytearray | memoryview) -> "GtidSet":
+    def decode(cls, data: bytes | bytearray | memoryview) -> GtidSet:
         """Decode a GTID set from MySQL's binary format, with or without tags. Raises MalformedGtidSetError if `data` is
         invalid or has bytes after the set.
         """
@@ -505,7 +505,7 @@ class GtidSet:
         intervals.ends[-1] = last + 1
         return True
 
-    def update(self, other: "GtidSet") -> None:
+    def update(self, other: GtidSet) -> None:
         """Add all GTIDs of `other` to this set."""
         for key, theirs in other._groups.items():
             mine = self._groups.get(key)
@@ -517,17 +517,17 @@ class GtidSet:
             else:
                 self._groups[key] = mine.union(theirs)
 
-    def copy(self) -> "GtidSet":
+    def copy(self) -> GtidSet:
         result = GtidSet()
         result._groups = {key: intervals.copy() for key, intervals in self._groups.items()}
         return result
 
-    def union(self, other: "GtidSet") -> "GtidSet":
+    def union(self, other: GtidSet) -> GtidSet:
         result = self.copy()
         result.update(other)
         return result
 
-    def subtract(self, other: "GtidSet") -> "GtidSet":
+    def subtract(self, other: GtidSet) -> GtidSet:
         """Return a new set with the GTIDs of this set that are not in `other`."""
         result = GtidSet()
         for key, mine in self._groups.items():
@@ -537,7 +537,7 @@ class GtidSet:
                 result._groups[key] = left
         return result
 
-    def intersect(self, other: "GtidSet") -> "GtidSet":
+    def intersect(self, other: GtidSet) -> GtidSet:
         result = GtidSet()
         for key, mine in self._groups.items():
             theirs = other._groups.get(key)
@@ -545,13 +545,13 @@ class GtidSet:
                 result._groups[key] = both
         return result
 
-    def filter_by_uuids(self, uuids: Collection[bytes]) -> "GtidSet":
+    def filter_by_uuids(self, uuids: Collection[bytes]) -> GtidSet:
         """Return a new set with only the GTIDs of these server uuids, with any tags."""
         result = GtidSet()
         result._groups = {key: intervals.copy() for key, intervals in self._groups.items() if key[0] in uuids}
         return result
 
-    def contains(self, other: "GtidSet") -> bool:
+    def contains(self, other: GtidSet) -> bool:
         """Return whether `other` is a subset of this set."""
         for key, theirs in other._groups.items():
             mine = self._groups.get(key)
@@ -567,7 +567,7 @@ class GtidSet:
         intervals = self._groups.get((uuid, tag))
         return intervals is not None and intervals.has(first, last + 1)
 
-    def overlaps(self, other: "GtidSet") -> bool:
+    def overlaps(self, other: GtidSet) -> bool:
         """Return whether any GTID is in both sets. The running time depends on the smaller set.
 
         The alias `meets` lets callers treat a GTID set and a MariaDB GTID position alike.

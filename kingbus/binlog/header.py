@@ -48,7 +48,7 @@ class EventHeader:
     flags: int
 
     @classmethod
-    def decode(cls, event: BytesLike) -> "EventHeader":
+    def decode(cls, event: BytesLike) -> EventHeader:
         """Decode the header. Raises MalformedEventError if the event is too short."""
         if len(event) < EVENT_HEADER_BYTES:
             raise MalformedEventError(f"an event of {len(event)} bytes is too short for a header")

@@ -57,7 +57,7 @@ class MariaDBGtid:
     flags: int
 
     @classmethod
-    def decode(cls, event: BytesLike) -> "MariaDBGtid":
+    def decode(cls, event: BytesLike) -> MariaDBGtid:
         """Decode the event, with or without its checksum. Raises MalformedEventError."""
         if len(event) < GTID_EVENT_BYTES_MIN:
             raise MalformedEventError(f"a GTID event of {len(event)} bytes is too short")

@@ -87,7 +87,7 @@ class MariadbGtidPosition:
     last: Mapping[int, tuple[int, int]]
 
     @classmethod
-    def parse(cls, text: str) -> "MariadbGtidPosition":
+    def parse(cls, text: str) -> MariadbGtidPosition:
         """Parse a position like `0-1-5,1-2-7`. If a domain is repeated, the higher number counts.
 
         Raises MalformedGtidPositionError.
@@ -107,7 +107,7 @@ class MariadbGtidPosition:
         return cls(last)
 
     @classmethod
-    def from_gtid_set(cls, gtids: _HasGtidRanges) -> "MariadbGtidPosition":
+    def from_gtid_set(cls, gtids: _HasGtidRanges) -> MariadbGtidPosition:
         """Return the position made of the highest GTID of each domain in a set."""
         last: dict[int, tuple[int, int]] = {}
         if not any(map(is_mariadb_domain_server_key, gtids.uuids())):
@@ -122,7 +122,7 @@ class MariadbGtidPosition:
                 last[domain] = server, sequence
         return cls(last)
 
-    def after(self, runs: Iterable[GtidRangeTuple]) -> "MariadbGtidPosition":
+    def after(self, runs: Iterable[GtidRangeTuple]) -> MariadbGtidPosition:
         """Return the MariaDB GTID position that results from applying the GTID ranges `runs` after this position. The
         ranges must be in binlog order.
         """
@@ -144,11 +144,11 @@ class MariadbGtidPosition:
             return 0
         return self.last.get(split_domain_server_key(uuid)[0], (0, 0))[1]
 
-    def is_at_or_past(self, other: "MariadbGtidPosition") -> bool:
+    def is_at_or_past(self, other: MariadbGtidPosition) -> bool:
         """Return whether this position is at or past `other` in every domain."""
         return all(self.last.get(domain, (0, 0))[1] >= sequence for domain, (_, sequence) in other.last.items())
 
-    def domains_ahead_of(self, other: "MariadbGtidPosition") -> "MariadbGtidPosition":
+    def domains_ahead_of(self, other: MariadbGtidPosition) -> MariadbGtidPosition:
         """Return the part of this position for the domains in which it is ahead of `other`."""
         return MariadbGtidPosition(
             {domain: end for domain, end in self.last.items() if other.last.get(domain, (0, 0))[1] < end[1]}

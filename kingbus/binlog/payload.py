@@ -58,7 +58,7 @@ class PayloadHeader:
     first_bytes: bytes
 
     @classmethod
-    def decode(cls, start: BytesLike) -> "PayloadHeader | None":
+    def decode(cls, start: BytesLike) -> PayloadHeader | None:
         """Decode the start of an event. Return None if the fields go on after it. Raises MalformedEventError."""
         at, fields = EVENT_HEADER_BYTES, {_COMPRESSION: _ZSTD}
         while at < len(start):

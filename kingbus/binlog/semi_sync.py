@@ -320,7 +320,7 @@ class SemiSyncHeaderStripper:
         self._is_last = length < self._length_max
         return at
 
-    def _begin_large_event(self, start: int) -> "_LargeEventSplitter":
+    def _begin_large_event(self, start: int) -> _LargeEventSplitter:
         data = self._buffer.data
         if data[start + PACKET_HEADER_BYTES] != 0 or data[start + _MAGIC_BYTE_OFFSET] != SEMI_SYNC_MAGIC:
             self._raise_malformed_packet(start, data[start + 3])

@@ -53,7 +53,7 @@ class TableMap(NamedTuple):
     """
 
     @classmethod
-    def decode(cls, event: bytes) -> "TableMap":
+    def decode(cls, event: bytes) -> TableMap:
         """Decode a TABLE_MAP event up to its columns' metadata. Raises MalformedEventError."""
         schema, name, at = read_schema_and_table(event)
         count, types_at = read_lenenc_int(event, at)

@@ -19,7 +19,7 @@ class WriteMark:
     file_size: int = 0
     """The server's max_binlog_size."""
 
-    def bytes_since(self, earlier: "WriteMark") -> int:
+    def bytes_since(self, earlier: WriteMark) -> int:
         """Estimate the bytes that the server has written since the `earlier` mark."""
         counted = max(0, self.counter - earlier.counter)
         new_files = self.file_number - earlier.file_number

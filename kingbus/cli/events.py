@@ -49,7 +49,7 @@ def events(
             _follow_new_events(api, found, as_json=as_json)
 
 
-def _follow_new_events(api: "AdminClient", found: Sequence[JournalData], *, as_json: bool) -> None:
+def _follow_new_events(api: AdminClient, found: Sequence[JournalData], *, as_json: bool) -> None:
     """Print the given events, then poll for new events and print them until interrupted. Keep trying if the node does
     not answer.
     """
@@ -65,7 +65,7 @@ def _follow_new_events(api: "AdminClient", found: Sequence[JournalData], *, as_j
         found, problem = _fetch_new_events(api, last, problem)
 
 
-def _fetch_new_events(api: "AdminClient", last: int, problem: str) -> tuple[list[JournalData], str]:
+def _fetch_new_events(api: AdminClient, last: int, problem: str) -> tuple[list[JournalData], str]:
     """For `kingbus events --follow`, fetch the cluster events with an id above `last`. Return the events and an error
     text, which is "" on success.
 

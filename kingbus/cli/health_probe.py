@@ -30,7 +30,7 @@ def find_metrics_address(config_file: Path, default: Address) -> Address:
         text = read_normalized_text_file(config_file, _CONFIG_FILE_BYTES_MAX)
         configured = yaml.load(text, Loader=yaml.BaseLoader)["metrics-addr"]  # noqa: S506 - only strings
         address = Address.parse_user_input(str(configured), port=DEFAULT_METRICS_PORT, listens=True)
-    except (TextFileError, yaml.YAMLError, LookupError, TypeError, ValueError):
+    except TextFileError, yaml.YAMLError, LookupError, TypeError, ValueError:
         return default
     if address.is_wildcard:
         return Address(host="::1" if ":" in address.host else "127.0.0.1", port=address.port)

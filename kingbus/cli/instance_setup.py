@@ -149,7 +149,7 @@ def _build_rejoin_options(
     listeners: list[str] | None,
     password_file: Path | None,
     channel: str,
-) -> "RejoinOptions":
+) -> RejoinOptions:
     from kingbus.procedures.rejoin.runner import RejoinOptions
 
     address = str(parse_address_option("HOST:PORT", server))

@@ -112,7 +112,7 @@ def _count_verdicts(verdicts: Iterable[str]) -> str:
     return ", ".join(f"{count:,} {verdict}" for verdict, count in sorted(Counter(verdicts).items()))
 
 
-def _print_verification_report(report: "VerifyReport", *, is_partial: bool) -> None:
+def _print_verification_report(report: VerifyReport, *, is_partial: bool) -> None:
     for each in report.tables:
         if each.verdict != "equal":
             print_stdout(f"{each.table}: {each.verdict}" + (f" ({each.reason})" if each.reason else ""))

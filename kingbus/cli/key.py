@@ -36,7 +36,7 @@ def warn_of_clients(clients: list[str] | None) -> None:
         print_stderr(f"before the next rotation, issue new certificates to {', '.join(clients)}")
 
 
-def _wait_for_members_to_use_new_key(api: "AdminClient", changed: RotatedKeyData, seconds: float) -> list[str]:
+def _wait_for_members_to_use_new_key(api: AdminClient, changed: RotatedKeyData, seconds: float) -> list[str]:
     """After `kingbus key rotate`, wait up to `seconds` until all members have the new cluster key and the old key is
     retired. Return the names of the members that are still pending, or an empty list.
     """

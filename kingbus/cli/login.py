@@ -70,7 +70,7 @@ def login(
     print_stdout(f"logged in to {url}; stored in {file}")
 
 
-def _tls_settings_from_cluster_key(url: str, config: "Config", fingerprint: str) -> "ClientTls":
+def _tls_settings_from_cluster_key(url: str, config: Config, fingerprint: str) -> ClientTls:
     """For `kingbus login --config`, return TLS settings that verify the node with the CA derived from the local node's
     cluster key file.
 
@@ -98,7 +98,7 @@ def _tls_settings_from_cluster_key(url: str, config: "Config", fingerprint: str)
         time.sleep(0.2)
 
 
-def _confirm_ca_and_build_tls_settings(url: str, tls: "ClientTls", fingerprint: str) -> "ClientTls":
+def _confirm_ca_and_build_tls_settings(url: str, tls: ClientTls, fingerprint: str) -> ClientTls:
     """During `kingbus login`, return the TLS settings with which later commands will verify the cluster. If the node's
     CA is not trusted yet, the user must confirm the CA's fingerprint. No credentials are sent.
     """
@@ -131,7 +131,7 @@ def _former_ca_certificates(reply: AuthorityData) -> list[str]:
     return list(reply.get("former", ()))
 
 
-def _add_cluster_ca_to_trusted(tls: "ClientTls", reply: AuthorityData) -> "ClientTls":
+def _add_cluster_ca_to_trusted(tls: ClientTls, reply: AuthorityData) -> ClientTls:
     """During `kingbus login`, update the trusted CA certificates with the cluster's own CA, which the node sent in
     `reply`.
 
@@ -174,7 +174,7 @@ def _confirm_fingerprint(url: str, found: list[str], fingerprint: str) -> str:
     return found[0]
 
 
-def _verify_and_build_login(url: str, tls: "ClientTls | None", token: str) -> logins.StoredClusterLogin:
+def _verify_and_build_login(url: str, tls: ClientTls | None, token: str) -> logins.StoredClusterLogin:
     """Try the credentials at the node, prompting for them on a terminal if necessary, and return the login to store."""
     from kingbus.admin.api.client import AdminApiError, AdminClient
     from kingbus.security.secrets import Secret
@@ -202,7 +202,7 @@ def _verify_and_build_login(url: str, tls: "ClientTls | None", token: str) -> lo
     ).copy_with_member_urls(members)
 
 
-def _wait_for_cluster_identity(api: "AdminClient", *, waits: bool) -> ClusterIdentity:
+def _wait_for_cluster_identity(api: AdminClient, *, waits: bool) -> ClusterIdentity:
     """Fetch the cluster's random id and CA fingerprint for the stored login. With `waits`, retry briefly, because a new
     cluster needs a moment to create these values.
 

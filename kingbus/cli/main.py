@@ -111,7 +111,7 @@ def _explain_failed_completion_install(command: Any) -> Any:
     def install_or_explain(*arguments: object) -> object:
         try:
             return install(*arguments)
-        except (typer.Exit, typer.Abort):
+        except typer.Exit, typer.Abort:
             raise
         except (RuntimeError, OSError) as error:
             hint = "set HOME to a directory that this user can write, or use --show-completion"
@@ -149,7 +149,7 @@ def run_cli_command(arguments: list[str] | None = None) -> int:
             # An error has no --json, so shorten only the sets that its limit on length has cut anyway.
             print_stderr(shorten_gtid_sets(line, whole="", longest=ERROR_MESSAGE_CHARACTERS_MAX - WHOLE_SET_CHARS_MAX))
         return 1
-    except (KeyboardInterrupt, typer.Abort):
+    except KeyboardInterrupt, typer.Abort:
         return 1
     except BrokenPipeError:
         # The program reading our output has exited, as with `| head`. Redirect stdout to /dev/null, so that Python does

@@ -54,7 +54,7 @@ def _describe_raft_role(member: MemberData) -> str:
     return "learner" if member["isLearner"] else "leader" if member.get("isLeader") else "voter"
 
 
-def _print_members_after_change(api: "AdminClient", members: Sequence[MemberData], *, as_json: bool) -> None:
+def _print_members_after_change(api: AdminClient, members: Sequence[MemberData], *, as_json: bool) -> None:
     from kingbus.admin.api.client import AdminApiError
 
     if not as_json:
@@ -174,9 +174,7 @@ def keep(
     print_remaining_steps(steps)
 
 
-def _remove_other_members(
-    api: "AdminClient", names: Sequence[str]
-) -> Iterator[tuple[str, list[str], list[MemberData]]]:
+def _remove_other_members(api: AdminClient, names: Sequence[str]) -> Iterator[tuple[str, list[str], list[MemberData]]]:
     """Remove members, and yield for each its name, the steps for its replicas, and the members that are left."""
     from kingbus.admin.api.client import AdminApiError
 
@@ -236,7 +234,7 @@ def replace(
 
 
 def _manual_steps_after_replace(
-    api: "AdminClient", name: str, new_name: str | None, peer_url: str | None
+    api: AdminClient, name: str, new_name: str | None, peer_url: str | None
 ) -> Iterator[str]:
     from kingbus.admin.api.client import AdminApiError
 

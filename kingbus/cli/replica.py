@@ -85,7 +85,7 @@ def sql(
         print_stderr(f"kingbus: {texts.add_channel_option_to_commands(caution, channel)}")
 
 
-def _try_fetch_source_status(api: "AdminClient", channel: str) -> SyncerStatusData | None:
+def _try_fetch_source_status(api: AdminClient, channel: str) -> SyncerStatusData | None:
     with suppress(KingbusError):
         return api.get_binlog_syncer_status(channel=channel, seconds=_LEADER_REPLY_SECONDS)
     return None

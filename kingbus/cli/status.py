@@ -125,18 +125,18 @@ def status(
         raise typer.Exit(verdict.exit_code)
 
 
-def judge_waiting_node(waiting: "NodeWaitingError") -> tuple[ClusterHealthVerdict, list[Finding]]:
+def judge_waiting_node(waiting: NodeWaitingError) -> tuple[ClusterHealthVerdict, list[Finding]]:
     """Return the verdict and the finding. Its commands get no --admin, because they are for another member."""
     found = build_waiting_node_finding(waiting.name, waiting.reason, waiting.hint)
     return ClusterHealthVerdict(status=DOWN, reason=found.text), [found]
 
 
-def _print_waiting_node(waiting: "NodeWaitingError") -> None:
+def _print_waiting_node(waiting: NodeWaitingError) -> None:
     verdict, _ = judge_waiting_node(waiting)
     print_stdout(str(verdict), f"  to do: {waiting.hint}", f"  {NO_ANSWER_TEXT}")
 
 
-def _fetch_waiting_node_report(waiting: "NodeWaitingError", admin: str, token_file: "Path | None") -> dict[str, object]:
+def _fetch_waiting_node_report(waiting: NodeWaitingError, admin: str, token_file: Path | None) -> dict[str, object]:
     """Return the keys that scripts find at any node without a leader, as far as the waiting node can fill them."""
     report: dict[str, object] = dict.fromkeys(("node", "server", "archive", "cluster_status"))
     report |= {"cluster": [], "channels": [], "sites": [], "failed": {}, "named_sources": {}, "admin_ports": {}}
@@ -188,7 +188,7 @@ def watched(show: Callable[[], None], pause: Callable[[float], None] = time.slee
             pause(WATCH_INTERVAL_SECONDS)
 
 
-def _print_status_or_error(admin: str, token_file: "Path | None", *, verbose: bool, brief: bool = False) -> None:
+def _print_status_or_error(admin: str, token_file: Path | None, *, verbose: bool, brief: bool = False) -> None:
     """Print one refresh of `kingbus status --watch`. If the node does not answer, print DOWN with the error instead of
     exiting, so that the user sees when the node is back.
 
@@ -211,7 +211,7 @@ def _print_status_or_error(admin: str, token_file: "Path | None", *, verbose: bo
         _print_status_report(report, findings, connection_options(admin, token_file), verbose=verbose, brief=brief)
 
 
-def fetch_cluster_health_report(admin: str, token_file: "Path | None") -> ClusterHealthReport:
+def fetch_cluster_health_report(admin: str, token_file: Path | None) -> ClusterHealthReport:
     """Fetch the state of the cluster, its sources, its replicas and its archive from one node's admin API, for
     `kingbus status` and `kingbus doctor`.
     """
@@ -250,7 +250,7 @@ def fetch_cluster_health_report(admin: str, token_file: "Path | None") -> Cluste
     return report
 
 
-def _fetch_default_source_status(api: "AdminClient") -> SourceStatus:
+def _fetch_default_source_status(api: AdminClient) -> SourceStatus:
     """Fetch the state of replication from the default channel's source. If the request fails, for example because the
     cluster has no leader, return an unknown status with the error, so that the rest of `kingbus status` can still be
     shown.
@@ -281,7 +281,7 @@ def _record_request_failure(report: ClusterHealthReport, path: str) -> Iterator[
 
 
 def gather_findings(
-    report: ClusterHealthReport, admin: str, token_file: "Path | None", more: Sequence[Finding] = ()
+    report: ClusterHealthReport, admin: str, token_file: Path | None, more: Sequence[Finding] = ()
 ) -> list[Finding]:
     """Run the health checks on the cluster's status report, and return the problems found plus those in `more`. This
     command's --admin and --token-file are added to the fix commands that the problems suggest.
@@ -290,7 +290,7 @@ def gather_findings(
     return [each.copy_with_connection_options(**options) for each in (*find_problems(report, time.time()), *more)]
 
 
-def connection_options(admin: str, token_file: "Path | None") -> dict[str, str]:
+def connection_options(admin: str, token_file: Path | None) -> dict[str, str]:
     """Return the options that a suggested command needs in order to reach the same node."""
     options = {}
     if not isinstance(admin, StoredLoginUrl) and admin != os.environ.get(ADMIN_URL_ENV_VARIABLE, DEFAULT_ADMIN_URL):

@@ -82,7 +82,7 @@ class Credentials:
     """The certificate and key that this node presents to other members."""
     peer_authorities: CertificateFileReloader[CaCertificateBundle] | None = field(default=None, repr=False)
     """The CA certificates that verify the TLS certificates of the other cluster members (`tls.peer.ca`)."""
-    channels: Mapping[str, "ChannelCredentials"] = field(default_factory=dict)
+    channels: Mapping[str, ChannelCredentials] = field(default_factory=dict)
     password_warnings: tuple[str, ...] = ()
 
     def warnings(self) -> Iterator[str]:

@@ -32,7 +32,7 @@ def parse_yaml(text: str) -> object:
     except yaml.reader.ReaderError as error:
         line = text.count("\n", 0, error.position)
         raise _build_config_error_for_line(line, "has a control character") from None
-    except (yaml.YAMLError, ValueError, OverflowError, RecursionError):
+    except yaml.YAMLError, ValueError, OverflowError, RecursionError:
         raise ConfigError([ConfigProblem(key="the file", message="not valid YAML")]) from None
     return _Document().value(root, 0) if root is not None else None
 

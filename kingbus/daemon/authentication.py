@@ -188,7 +188,7 @@ class ClusterAuthRequirementTracker:
         try:
             with trio.fail_after(PEER_CALL_SECONDS_MAX):
                 reply = await self._call(member.id, AUTH_CALL_METHOD)
-        except (KingbusError, trio.TooSlowError):
+        except KingbusError, trio.TooSlowError:
             return
         if reply.status == 200:
             answer = json.loads(reply.body)

@@ -53,7 +53,7 @@ def compute_status_summary_metrics(
         if not RaftQuorumStatus(report["cluster"]).has_leader:
             return answers
         sites = {site["channel"]: site for site in summarize_channels(report, findings, now)}
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         # The health report contains replies from other members. If a reply is malformed, export "unknown" instead of
         # crashing this node.
         return answers

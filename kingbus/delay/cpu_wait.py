@@ -14,5 +14,5 @@ def read_waited_seconds() -> float | None:
     """
     try:
         return int(_SCHEDULER_STATISTICS.read_bytes().split()[1]) / 1e9
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return None

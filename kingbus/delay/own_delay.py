@@ -119,7 +119,7 @@ def seconds_since(moment: float) -> float:
     return now - moment if own is None else own.ledger.seconds_between(moment, now)
 
 
-def move_on_after(seconds: float) -> "AbstractContextManager[trio.CancelScope, bool]":
+def move_on_after(seconds: float) -> AbstractContextManager[trio.CancelScope, bool]:
     """Cancel the block after `seconds`, not counting this node's own delay."""
     # The cast tells the type checker that the block may end early.
     return cast("AbstractContextManager[trio.CancelScope, bool]", _limit(seconds))

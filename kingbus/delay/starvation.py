@@ -37,7 +37,7 @@ class _Wait(NamedTuple):
     slowdown: float = 0.0
 
     @classmethod
-    def between(cls, first: CpuReading, last: CpuReading) -> "_Wait":
+    def between(cls, first: CpuReading, last: CpuReading) -> _Wait:
         waited = last.waited - first.waited
         if last.at <= first.at:
             return cls()

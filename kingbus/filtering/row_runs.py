@@ -299,7 +299,7 @@ def _concatenate_parts(data: ByteArray, starts: IndexArray, lengths: IndexArray)
     breaks = np.flatnonzero(starts[1:] != ends[:-1])
     starts, ends = starts[np.append(0, breaks + 1)], ends[np.append(breaks, -1)]
     if len(starts) * _SLICE_COPY_COST_BYTES < ends[-1] - starts[0]:
-        parts = map(data.data.__getitem__, map(slice, starts.tolist(), ends.tolist()))
+        parts = map(data.data.__getitem__, map(slice, starts.tolist(), ends.tolist(), strict=False))
         return np.frombuffer(bytearray().join(parts), np.uint8)
     counts = np.diff(np.column_stack((starts, ends)).ravel())
     kept: ByteArray = data[starts[0] : ends[-1]][np.repeat(np.arange(len(counts)) & 1 == 0, counts)]

@@ -40,7 +40,7 @@ class WildcardNamePattern:
             start = found + len(piece)
         return True
 
-    def matches_all_names_of(self, other: "WildcardNamePattern") -> bool:
+    def matches_all_names_of(self, other: WildcardNamePattern) -> bool:
         """Return whether this pattern matches every name that the other pattern matches."""
         # Test the other pattern as if it were a name, with a NUL character for each `*`. No literal text contains NUL,
         # so only a `*` of this pattern can match there.

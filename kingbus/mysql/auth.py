@@ -136,7 +136,7 @@ class RsaPrivateKey:
         )
 
     @classmethod
-    def generate(cls) -> "RsaPrivateKey":
+    def generate(cls) -> RsaPrivateKey:
         """Generate a key of 2048 bits, the size that MySQL generates for itself."""
         return cls(rsa.generate_private_key(public_exponent=65537, key_size=2048))
 
@@ -203,7 +203,7 @@ class Verifier:
         return _PASSWORD_HASH_FORMAT_VERSION + self.salt + self.scrypt_digest
 
     @classmethod
-    def stored(cls, *, sha2: bytes, native: bytes) -> "Verifier":
+    def stored(cls, *, sha2: bytes, native: bytes) -> Verifier:
         """Decode the password hashes that the Raft log stores for a user.
 
         `sha2` is the version byte, salt and scrypt digest. `native` is the 20-byte `mysql_native_password` hash, or
@@ -258,10 +258,10 @@ class LoginAccount:
     user: str
     password_hashes: Verifier | None = field(repr=False)
     cached_fast_auth_digest: bytes | None = field(default=None, repr=False)
-    previous_password_account: "LoginAccount | None" = field(default=None, repr=False)
+    previous_password_account: LoginAccount | None = field(default=None, repr=False)
 
     @property
-    def current_and_retained_passwords(self) -> "tuple[LoginAccount, ...]":
+    def current_and_retained_passwords(self) -> tuple[LoginAccount, ...]:
         """The account variants that a login is checked against: first with the current password, then with the old
         password if RETAIN CURRENT PASSWORD has kept it valid.
         """

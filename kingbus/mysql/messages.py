@@ -64,7 +64,7 @@ class InitialHandshakePacket:
         )
 
     @classmethod
-    def decode(cls, payload: bytes) -> "InitialHandshakePacket":
+    def decode(cls, payload: bytes) -> InitialHandshakePacket:
         """Decode a server's greeting. Raises MalformedPacketError."""
         reader = PayloadFieldReader(payload)
         version = reader.read_uint(1, "protocol version")

@@ -145,7 +145,7 @@ class RawResult:
         ]
 
     def _encode_row(self, row: RawRow) -> bytes:
-        row = list(map(RawColumn.to_original_charset, self.columns, row))
+        row = list(map(RawColumn.to_original_charset, self.columns, row, strict=False))
         if not self.binary:
             return b"".join(_NULL_VALUE_MARKER if cell is None else _encode_lenenc_bytes(cell) for cell in row)
         nulls = sum(1 << at for at, cell in enumerate(row, NULL_BITMAP_OFFSET) if cell is None)

@@ -271,7 +271,7 @@ class ServerConnection:
                 return NEED_DATA
             self._sequence = (packet.sequence + 1) & 0xFF
             return self._handle_packet(packet.payload)
-        except (PacketTooLargeError, ClientMemoryExceededError):
+        except PacketTooLargeError, ClientMemoryExceededError:
             self._sequence = (self._reader.expected_sequence + 1) & 0xFF
             self.phase = ConnectionPhase.FAILED
             raise

@@ -64,7 +64,7 @@ class ConnectionSlot:
     anonymous connections can be closed when the port is full.
     """
 
-    limiter: "ConnectionLimiter"
+    limiter: ConnectionLimiter
     address: str
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     is_authenticated: bool = False
@@ -98,7 +98,7 @@ class CrossPortConnectionLimits:
     """
 
     limits: ConnectionLimits
-    limiters: list["ConnectionLimiter"] = field(default_factory=list)
+    limiters: list[ConnectionLimiter] = field(default_factory=list)
 
 
 class ConnectionLimiter:
@@ -196,7 +196,7 @@ class ConnectionLimiter:
         slot.is_authenticated = True
 
     def _try_make_room_for_connection(
-        self, address: str, limits: ConnectionLimits, limiters: Sequence["ConnectionLimiter"]
+        self, address: str, limits: ConnectionLimits, limiters: Sequence[ConnectionLimiter]
     ) -> bool:
         """Return whether a new connection from `address` can be admitted under `limits`, counting the connections of
         all `limiters`. If a limit is reached, try to close an idle connection to make room.
@@ -283,7 +283,7 @@ class ConnectionLimiter:
                     await handler(stream, slot)
             finally:
                 self.leave(slot)
-        except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
+        except* OSError, trio.BrokenResourceError, trio.ClosedResourceError:
             pass  # Ignore the error, which only means that the client has disconnected.
         except* Exception:  # noqa: BLE001 - one connection's failure is not another's
             _log.exception("a connection failed", port=self.what)

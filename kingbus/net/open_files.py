@@ -97,7 +97,7 @@ def raise_open_files_limit() -> int:
             soft = hard
         # Keep the current file descriptor limit if raising it fails. Some operating systems reject the very value that
         # they report as the hard limit.
-        except (OSError, ValueError):
+        except OSError, ValueError:
             pass
     return _replace_infinite_rlimit(soft)
 

@@ -282,7 +282,7 @@ def list_ips(host: str) -> list[str]:
     """Return the addresses that the system gives a host, or none if the look-up fails."""
     try:
         return _ips(socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE))
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
 
 

@@ -57,7 +57,7 @@ class BoundPort:
         for each in self.sockets:
             each.close()
 
-    def dup(self) -> "BoundPort":
+    def dup(self) -> BoundPort:
         return BoundPort([each.dup() for each in self.sockets])
 
     def stop_listening(self) -> None:

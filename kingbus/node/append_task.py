@@ -16,7 +16,6 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
 
 import trio
 
@@ -33,8 +32,6 @@ LOG_IDLE_THRESHOLD_SECONDS = 1.0
 are durable (`DurableRaftLog.note_idle`), so that later damage to them can be recognized.
 """
 
-
-_T = TypeVar("_T")
 
 SnapshotInstaller = Callable[[Snapshot, Callable[[], Awaitable[None]]], Awaitable[None]]
 """A function that installs a Raft snapshot, replacing the node's log, state and membership. Its second argument is a
@@ -319,7 +316,7 @@ class RaftLogAppendTask:
         if write.hard_state is not None:
             self._saved = write.hard_state
 
-    async def _retry_on_full_disk(self, action: Callable[[], Awaitable[_T]]) -> _T:
+    async def _retry_on_full_disk[T](self, action: Callable[[], Awaitable[T]]) -> T:
         while True:
             try:
                 return await action()

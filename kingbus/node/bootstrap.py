@@ -373,7 +373,7 @@ def read_membership_saved_at_join(directory: DataDirectory) -> Cluster | None:
     try:
         record = record_pb2.Members.FromString((directory.path / MEMBERS_AT_JOIN_FILE).read_bytes())
         cluster = Cluster.from_record(record)
-    except (OSError, ValueError, DecodeError, KingbusError):
+    except OSError, ValueError, DecodeError, KingbusError:
         return None
     fits = cluster.cluster_id == identity.cluster_id and identity.member_id in cluster
     return cluster if fits else None
@@ -409,7 +409,7 @@ async def fetch_cluster_info_from_members(urls: Sequence[str], ask: ClusterInfoF
     async def one(url: str) -> None:
         try:
             answers[url] = await ask(url)
-        except (TransportError, KingbusError):
+        except TransportError, KingbusError:
             return
 
     async with trio.open_nursery() as nursery:

@@ -77,7 +77,7 @@ async def dial_back(
     try:
         found = json.loads(reply.body) if reply.status == 200 else {}
         joining, theirs = found.get("joining"), found.get("token")
-    except (ValueError, AttributeError, RecursionError):
+    except ValueError, AttributeError, RecursionError:
         joining = theirs = None
     if joining != name or theirs != token:
         raise JoiningNodeUnreachableError(

@@ -94,7 +94,7 @@ class ClusterInfoReply:
         ).encode()
 
     @classmethod
-    def decode(cls, data: bytes) -> "ClusterInfoReply":
+    def decode(cls, data: bytes) -> ClusterInfoReply:
         """Parse a member's JSON description of its cluster. Raises ValueError if the description is malformed."""
         try:
             found: dict[str, Any] = json.loads(data)
@@ -172,7 +172,7 @@ class EmptyNodeReply:
         return json.dumps(asdict(self)).encode()
 
     @classmethod
-    def decode(cls, data: bytes) -> "EmptyNodeReply":
+    def decode(cls, data: bytes) -> EmptyNodeReply:
         """Parse a reply. Raises ValueError if it is malformed."""
         try:
             found = json.loads(data)

@@ -52,7 +52,7 @@ class ClusterJoinInvitation:
     sender_url: str
 
     @classmethod
-    def decode(cls, body: bytes) -> "ClusterJoinInvitation":
+    def decode(cls, body: bytes) -> ClusterJoinInvitation:
         """Parse the JSON body of an `invite` RPC, with which a cluster tells an empty node that it is a member. Raises
         CallRefusedError if the body is malformed.
         """
@@ -64,7 +64,7 @@ class ClusterJoinInvitation:
                 sender=check_member_name(found["sender"]),
                 sender_url=normalize_url(found["sender_url"]),
             )
-        except (ValueError, KeyError, TypeError, AttributeError, RecursionError, MembershipError):
+        except ValueError, KeyError, TypeError, AttributeError, RecursionError, MembershipError:
             raise CallRefusedError(400, "not an invitation") from None
 
     @property

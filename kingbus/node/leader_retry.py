@@ -3,7 +3,7 @@ interface of the Raft driver that those operations use.
 """
 
 from collections.abc import Callable
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import trio
 
@@ -20,8 +20,6 @@ from kingbus.node.peers import PeerTracker
 from kingbus.node.proposals import Proposal
 from kingbus.node.status import NodeSettings
 from kingbus.raft.types import ConfChangeV2
-
-_T = TypeVar("_T")
 
 
 class RaftLeaderInterface(Protocol):
@@ -76,7 +74,7 @@ class LeaderOperationRetrier:
         self._driver = driver
         self._peers = peers
 
-    async def retry_on_temporary_failure(self, attempt: Callable[[], _T]) -> _T:
+    async def retry_on_temporary_failure[T](self, attempt: Callable[[], T]) -> T:
         """Call `attempt`, a membership change or leadership transfer on the Raft leader, and return its result. Retry
         temporary failures for up to two election timeouts.
 
@@ -89,11 +87,11 @@ class LeaderOperationRetrier:
                 driver.check_leader()
                 try:
                     return attempt()
-                except (MembershipChangeInProgressError, JointConfigurationError):
+                except MembershipChangeInProgressError, JointConfigurationError:
                     pass
                 except LaggingVoterError:
                     pass  # Retry, because the lagging voter may catch up in a moment.
-                except (UnhealthyClusterError, LearnerNotCaughtUpError, LeadershipTransferError):
+                except UnhealthyClusterError, LearnerNotCaughtUpError, LeadershipTransferError:
                     if self._peers.can_judge_liveness:
                         raise
                 await driver.wait_for_next_iteration()

@@ -6,7 +6,7 @@ The packages relay, storage, transport and daemon implement these protocols.
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Protocol, TypeVar, TypeVarTuple
+from typing import Protocol
 
 from kingbus.membership.cluster import Cluster
 from kingbus.pb import record_pb2
@@ -15,9 +15,6 @@ from kingbus.raft.types import ConfState, Entry, HardState, Message, Snapshot
 from kingbus.storage.errors import DiskFullError
 from kingbus.storage.log import RaftLogWriteRequest
 from kingbus.transport.peer import PeerFacts
-
-_Ts = TypeVarTuple("_Ts")
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -269,4 +266,4 @@ class FastPathComponents:
 class ThreadRunner(Protocol):
     """Runs a blocking call in a thread."""
 
-    def __call__(self, function: Callable[[*_Ts], _T], *args: *_Ts) -> Awaitable[_T]: ...
+    def __call__[*Ts, T](self, function: Callable[[*Ts], T], *args: *Ts) -> Awaitable[T]: ...

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar, TypeVarTuple
+from typing import Any
 
 from kingbus.errors import KingbusError
 from kingbus.node.bootstrap import emptied_directory_error, has_member_removed_marker, require_directory_of_member
@@ -30,9 +30,6 @@ from kingbus.storage.state_store import StateStore
 
 SEGMENT_BYTES_MIN = 1 << 20
 
-_Ts = TypeVarTuple("_Ts")
-_T = TypeVar("_T")
-
 
 class CannotForceClusterError(KingbusError):
     """`kingbus storage recover --force-new-cluster` is refused, because the data directory has no Raft log or its
@@ -50,7 +47,7 @@ class ForceNewClusterCandidate:
 
     name: str
     summary_for_operator: dict[str, Any]
-    create_new_cluster: "partial[int]"
+    create_new_cluster: partial[int]
     """A blocking function that converts this member's data directory into a new one-member cluster, and returns the new
     cluster id.
     """
@@ -203,5 +200,5 @@ def _generate_random_cluster_id(identity: NodeIdentity) -> int:
     return found
 
 
-async def _fail_on_worker_thread_call(function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
+async def _fail_on_worker_thread_call[*Ts, T](function: Callable[[*Ts], T], *args: *Ts) -> T:
     raise AssertionError(f"nobody reads while a member is examined: {function} {args}")

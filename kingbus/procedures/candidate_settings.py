@@ -40,7 +40,7 @@ class Disputed(NamedTuple):
     """The primary's predecessor, while nobody knows whether the primary has its settings."""
 
     @classmethod
-    def from_status(cls, status: SyncerStatusData) -> "Disputed":
+    def from_status(cls, status: SyncerStatusData) -> Disputed:
         return cls(
             status.get("changed_settings", ()),
             status.get("holder_of_accounts", ""),
@@ -48,7 +48,7 @@ class Disputed(NamedTuple):
         )
 
     @classmethod
-    def fetch(cls, member: ClusterConnection) -> "Disputed":
+    def fetch(cls, member: ClusterConnection) -> Disputed:
         """Ask about the default channel. A failure only makes warnings less exact, and is ignored."""
         with suppress(KingbusError):
             return cls.from_status(member.api.get_binlog_syncer_status())

@@ -17,14 +17,14 @@ class ClusterConnection(Protocol):
     """
 
     @property
-    def api(self) -> "AdminClient":
+    def api(self) -> AdminClient:
         """The admin API client for the cluster node that currently receives the requests."""
 
     def switch_member(self) -> bool:
         """Send future admin API requests to another cluster node that answers. Return False if no node answers."""
 
 
-def prepare_retry_of_failed_request(member: ClusterConnection, error: "AdminApiError") -> bool:
+def prepare_retry_of_failed_request(member: ClusterConnection, error: AdminApiError) -> bool:
     """Return whether a failed admin API request should be retried, and switch to another cluster node if possible.
 
     A retry makes sense if the cluster has no leader (HTTP 503), or if the current node is unreachable and another node

@@ -92,14 +92,14 @@ class RaftLog:
         """
         try:
             return self.term(index)
-        except (CompactedError, UnavailableError):
+        except CompactedError, UnavailableError:
             return 0
 
     def match_term(self, term: int, index: int) -> bool:
         """Return whether this node's Raft log has an entry with the given `term` at `index`."""
         try:
             return self.term(index) == term
-        except (CompactedError, UnavailableError):
+        except CompactedError, UnavailableError:
             return False
 
     def is_up_to_date(self, term: int, index: int) -> bool:
@@ -165,7 +165,7 @@ class RaftLog:
         while index > 0:
             try:
                 own_term = self.term(index)
-            except (CompactedError, UnavailableError):
+            except CompactedError, UnavailableError:
                 return index, 0
             if own_term <= term:
                 return index, own_term

@@ -74,7 +74,7 @@ class Progress:
         self.inflights = inflights
         self.is_learner = is_learner
 
-    def copy(self) -> "Progress":
+    def copy(self) -> Progress:
         """Return a shallow copy of this member's replication progress. The copy shares `inflights`, the tracker of
         unacknowledged messages, with the original.
         """

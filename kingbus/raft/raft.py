@@ -203,7 +203,7 @@ class Raft:
                 entries = self.log.entries(progress.next, max_size, max_count)
             else:
                 entries = []
-        except (CompactedError, UnavailableError):
+        except CompactedError, UnavailableError:
             return self._maybe_send_snapshot(to, progress)
         except UnreadableError:
             # The entries for this peer cannot be read from storage at the moment, so send nothing. The read is retried

@@ -10,11 +10,9 @@ is never copied.
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
-from typing import ClassVar, Self, TypeVar
+from typing import ClassVar, Self
 
 from kingbus.raft.errors import DecodeError
-
-_E = TypeVar("_E", bound=IntEnum)
 
 NONE = 0
 """The node id that stands for no node, used when there is no known leader or no vote."""
@@ -221,7 +219,7 @@ class Message:
     reject: bool = False
     reject_hint: int = 0
     context: bytes = b""
-    responses: "list[Message]" = field(default_factory=list)
+    responses: list[Message] = field(default_factory=list)
 
 
 class ConfChangeType(IntEnum):
@@ -277,7 +275,7 @@ class ConfChangeV2:
 
     entry_type: ClassVar[EntryType] = EntryType.CONF_CHANGE_V2
 
-    def as_v2(self) -> "ConfChangeV2":
+    def as_v2(self) -> ConfChangeV2:
         """Return this membership change itself. The method exists so that callers can convert a `ConfChange` and a
         `ConfChangeV2` in the same way.
         """
@@ -515,7 +513,7 @@ def _decode_single_conf_change(data: bytes) -> ConfChangeSingle:
     return ConfChangeSingle(kind, node_id)
 
 
-def _parse_enum_value(kind: type[_E], value: int, what: str) -> _E:
+def _parse_enum_value[E: IntEnum](kind: type[E], value: int, what: str) -> E:
     try:
         return kind(value)
     except ValueError:

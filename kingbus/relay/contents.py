@@ -100,7 +100,7 @@ class BinlogContentSummary:
         bits = _cached_word_bloom_filter(word)
         return self.statements != 0 and self.statements & bits == bits
 
-    def union(self, other: "BinlogContentSummary") -> "BinlogContentSummary":
+    def union(self, other: BinlogContentSummary) -> BinlogContentSummary:
         """Return a summary of the tables and statements in both ranges of binlog events, this range and `other`."""
         tables = statements = None
         if self.tables is not None and other.tables is not None:
@@ -300,5 +300,5 @@ def _extract_distinct_byte_ranges(batch: DecodedEventBatch, starts: Int64Array, 
     """Cut the byte ranges from `starts[i]` to `ends[i]` out of a batch of binlog events, and return the distinct byte
     strings.
     """
-    views = map(batch.packets.__getitem__, map(slice, starts.tolist(), ends.tolist()))
+    views = map(batch.packets.__getitem__, map(slice, starts.tolist(), ends.tolist(), strict=False))
     return set(map(memoryview.tobytes, views))

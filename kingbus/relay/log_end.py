@@ -47,7 +47,7 @@ class BinlogStopPosition:
         )
 
     @classmethod
-    def from_protobuf(cls, record: command_pb2.LogEnd) -> "BinlogStopPosition":
+    def from_protobuf(cls, record: command_pb2.LogEnd) -> BinlogStopPosition:
         return cls(
             ordinal=record.file,
             file=record.file_name,

@@ -198,7 +198,7 @@ class EntryGroupSummaryBuilder:
             drafts = await channel.in_thread(
                 partial(self._build_entry_group_summaries, channel, progress, visible, crc, parts)
             )
-        except (CompactedError, UnavailableError):
+        except CompactedError, UnavailableError:
             # A purge or a snapshot removed the Raft log entries while they were being summarized.
             return 0
         except FatalStorageError:

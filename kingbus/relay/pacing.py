@@ -100,7 +100,7 @@ class BinlogReadThrottler:
         if growth := self.growth_bytes_per_second():
             await trio.sleep_until(began + min(size / (CAUGHT_UP_SPEED_RATIO * growth), PAUSE_SECONDS_MAX))
 
-    def create_reader_throttle(self, *, free_bytes: int = 0) -> "ReaderThrottle":
+    def create_reader_throttle(self, *, free_bytes: int = 0) -> ReaderThrottle:
         """Create the throttle for a new binlog reader, such as a replica's stream. The reader's first `free_bytes` are
         never delayed.
         """

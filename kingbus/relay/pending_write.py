@@ -37,7 +37,7 @@ class PendingDatabaseChanges:
         # remove a channel.
         self.removed: Channel | None = None
 
-    def get_write_for_channel(self, channel: int) -> "PendingDatabaseChanges":
+    def get_write_for_channel(self, channel: int) -> PendingDatabaseChanges:
         """Return the object that collects the pending database changes of the replication channel number `channel`,
         creating it if necessary. For the default channel (0), that is this object.
         """
@@ -72,7 +72,7 @@ class PendingDatabaseChanges:
         """
         return bool(self.rows or self.files or self.deleted or self.deleted_files)
 
-    def can_merge_with(self, other: "PendingDatabaseChanges") -> bool:
+    def can_merge_with(self, other: PendingDatabaseChanges) -> bool:
         """Return whether the later changes in `other` can be stored in the same database write as these changes.
 
         A write deletes rows before it inserts any, so `other` must not delete rows if this write already changes some.
@@ -81,7 +81,7 @@ class PendingDatabaseChanges:
         deletes = other.deleted or other.deleted_files
         return not (self.has_row_changes and deletes) and not (self.applied and other.removed)
 
-    def merge_later_changes(self, other: "PendingDatabaseChanges") -> None:
+    def merge_later_changes(self, other: PendingDatabaseChanges) -> None:
         """Add the database changes `other`, which come from later Raft log entries, to this pending write. The caller
         must have checked `can_merge_with`.
         """

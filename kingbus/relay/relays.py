@@ -181,7 +181,7 @@ class RelayStateMachine:
         log: RaftLogReader,
         runner: ThreadRunner,
         files: EntryFileLocator | None = None,
-    ) -> "RelayStateMachine":
+    ) -> RelayStateMachine:
         """At startup, restore the state of all replication channels: load the last saved state from the database, and
         apply the later Raft log entries again in memory. This call blocks while it reads up to 64 MiB of log.
 

@@ -62,7 +62,7 @@ class DecodedEventBatch:
         self.make_receipts: Callable[[], TransactionReceiveTimes] | None = None
 
     @classmethod
-    def from_decoded_entry(cls, data: bytes | memoryview, meta: EventBatch, packets: memoryview) -> "DecodedEventBatch":
+    def from_decoded_entry(cls, data: bytes | memoryview, meta: EventBatch, packets: memoryview) -> DecodedEventBatch:
         batch = cls(data)
         batch._parts = (meta, packets)
         return batch
@@ -70,7 +70,7 @@ class DecodedEventBatch:
     @classmethod
     def from_merged_entries(
         cls, meta: EventBatch, packets: bytes, receipts: Callable[[], TransactionReceiveTimes]
-    ) -> "DecodedEventBatch":
+    ) -> DecodedEventBatch:
         """Create one batch of binlog events from the merged metadata and the concatenated MySQL packets of several Raft
         log entries. `receipts` returns the times at which its transactions were received.
         """

@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import lru_cache
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from kingbus.binlog.gtid import GtidSet, ReplicaGtids
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
@@ -39,7 +39,6 @@ READER_THREADS_MAX: Final = 8
 disk.
 """
 
-_T = TypeVar("_T")
 
 ARCHIVED_BATCH_INDEX_BASE: Final = 1 << 62
 """Batches of events from archived binlog files are numbered from this value on, so that their numbers never collide
@@ -218,7 +217,7 @@ class ReadableBinlog(Protocol):
     async def read_start(self, file: FileRow) -> DecodedEventBatch: ...
     def get_file_summary(self, file: FileRow) -> FileSummaryLoader | None: ...
     def stored(self, row: IndexedBatchMetadata) -> OnDiskPacketRange | None: ...
-    async def in_thread(self, function: Callable[[], _T]) -> _T: ...
+    async def in_thread[T](self, function: Callable[[], T]) -> T: ...
 
 
 class BinlogView:
@@ -238,7 +237,7 @@ class BinlogView:
     def guard_long_read(self) -> AbstractContextManager[None]:
         return self._live.guard_long_read()
 
-    async def in_thread(self, function: Callable[[], _T]) -> _T:
+    async def in_thread[T](self, function: Callable[[], T]) -> T:
         return await self._live.in_thread(function)
 
 

@@ -3,30 +3,27 @@
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Hashable
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 import trio
 
-_T = TypeVar("_T")
-
 
 @dataclass(slots=True)
-class _Load(Generic[_T]):
+class _Load[T]:
     ended: trio.Event = field(default_factory=trio.Event)
-    item: _T | None = None
+    item: T | None = None
 
 
-class SharedCache(Generic[_T]):
+class SharedCache[T]:
     """Keeps up to `bytes_max` of items for all readers of a node, and drops the least recently used ones."""
 
-    def __init__(self, bytes_max: int, size_of: Callable[[_T], int]) -> None:
+    def __init__(self, bytes_max: int, size_of: Callable[[T], int]) -> None:
         self._bytes_max = bytes_max
         self._size_of = size_of
         self._bytes = 0
-        self._items: OrderedDict[Hashable, _T] = OrderedDict()
-        self._loads: dict[Hashable, _Load[_T]] = {}
+        self._items: OrderedDict[Hashable, T] = OrderedDict()
+        self._loads: dict[Hashable, _Load[T]] = {}
 
-    async def read(self, key: Hashable, load: Callable[[], Awaitable[_T]]) -> _T:
+    async def read(self, key: Hashable, load: Callable[[], Awaitable[T]]) -> T:
         """Return an item from the cache, or else load and cache it.
 
         Other tasks that want the same item get the result of that load, even if it is too large for the cache. They
@@ -48,13 +45,13 @@ class SharedCache(Generic[_T]):
         self.put(key, item)
         return item
 
-    def get(self, key: Hashable) -> _T | None:
+    def get(self, key: Hashable) -> T | None:
         item = self._items.get(key)
         if item is not None:
             self._items.move_to_end(key)
         return item
 
-    def put(self, key: Hashable, item: _T) -> None:
+    def put(self, key: Hashable, item: T) -> None:
         """Cache an item, unless it exceeds a quarter of the cache and would evict too many others."""
         size = self._size_of(item)
         if key in self._items or size > self._bytes_max // 4:

@@ -66,7 +66,7 @@ class BinlogFileBatchIterator:
     @classmethod
     async def starting_at_position(
         cls, log: ReadableBinlog, file: FileRow, position: int, *, end: int | None = None
-    ) -> "BinlogFileBatchIterator":
+    ) -> BinlogFileBatchIterator:
         """Create an iterator over the binlog file's batches of events that starts with the batch containing `position`,
         or with an earlier batch.
         """

@@ -181,7 +181,7 @@ class Connection:
     """The binlog position after which this client gets no more events. It is set only if the client logged in with the
     temporary account of a point-in-time recovery.
     """
-    killed: "Connection | None" = None
+    killed: Connection | None = None
     """Another user's connection that this connection has killed. It is kept until the KILL is written to
     the audit log.
     """
@@ -189,7 +189,7 @@ class Connection:
     """A function that kills the statement that this connection is running on the source, for KILL QUERY. It is set only
     if the relay forwards this client's statements to the source.
     """
-    kill_query_target: "Connection | None" = None
+    kill_query_target: Connection | None = None
     """The connection whose statement, forwarded to the source, this client has asked to stop with KILL QUERY. That
     connection's `kill_source_query` must be called before this client gets its reply.
     """

@@ -69,7 +69,7 @@ class _Sample(NamedTuple):
     read: int
     mark: WriteMark
 
-    def is_slower_since(self, earlier: "_Sample") -> bool:
+    def is_slower_since(self, earlier: _Sample) -> bool:
         return self.read - earlier.read <= self.mark.bytes_since(earlier.mark)
 
 

@@ -302,7 +302,7 @@ def _decode_retention_need(reported: Any) -> OldestBinlogNeededByReplica | None:
             is_connector=len(rest) > 4 and bool(rest[4]),
             last_dump=_decode_connector_dump(*rest[5][:6]) if len(rest) > 5 and rest[5] else None,
         )
-    except (TypeError, ValueError, OverflowError, KeyError):
+    except TypeError, ValueError, OverflowError, KeyError:
         return None
 
 

@@ -90,7 +90,7 @@ class TableRowLiteralDecoder:
         self._name = f"{table.schema}.{table.name}"
         self._defined = mapping.logged_definitions if mapping else defined
         self._wideners = mapping.literal_converters if mapping else {}
-        self._formats = list(map(build_column_literal_format, table.columns, self._defined))
+        self._formats = list(map(build_column_literal_format, table.columns, self._defined, strict=False))
         self._json = [at for at, each in enumerate(table.columns) if each.type == FIELD_TYPE.JSON]
 
     def added_column_value_sql(self, place: int) -> str:

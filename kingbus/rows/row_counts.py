@@ -140,7 +140,7 @@ class TableRowCounter:
                 at = self._find_row_image_end(data, at, present)
         return found
 
-    def _hash_row_images(self, body: "_ParsedRowEvent") -> list[list[int]]:
+    def _hash_row_images(self, body: _ParsedRowEvent) -> list[list[int]]:
         """Hash each row image in a binlog row event, and return one list of hashes per kind of image (before, after).
         The padding bits of the NULL bitmap are ignored, because servers set them differently.
         """
@@ -159,7 +159,7 @@ class TableRowCounter:
             raise IndexError
         return found
 
-    def _parse_row_event_body(self, event: bytes) -> "_ParsedRowEvent":
+    def _parse_row_event_body(self, event: bytes) -> _ParsedRowEvent:
         type_, (width, bitmaps) = event[4], parse_row_event_header(event)
         if width != len(self._columns):
             raise MalformedEventError(f"a row event has {width} columns, and the table has {len(self._columns)}")
@@ -177,7 +177,7 @@ class TableRowCounter:
             is_partial_json_update=type_ == PARTIAL_UPDATE_EVENT_TYPE,
         )
 
-    def _count_event_rows(self, body: "_ParsedRowEvent") -> int:
+    def _count_event_rows(self, body: _ParsedRowEvent) -> int:
         event, at, end, rows = body.event, body.rows_offset, len(body.event), 0
         if not any(map(any, body.column_bitmaps)):
             # The event has no columns, as with `binlog_row_image=MINIMAL` for a row of default values. Such rows take
@@ -196,7 +196,7 @@ class TableRowCounter:
             raise IndexError
         return rows
 
-    def _count_rows_with_numpy(self, bodies: Sequence["_ParsedRowEvent"]) -> int:
+    def _count_rows_with_numpy(self, bodies: Sequence[_ParsedRowEvent]) -> int:
         """Count the rows of many row events with numpy, by advancing through all events at the same time, one row of
         each per step.
         """

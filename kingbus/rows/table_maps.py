@@ -109,7 +109,7 @@ class ByteReader:
         self._at += size
         return bytes(self._data[self._at - size : self._at])
 
-    def read_subreader(self, size: int) -> "ByteReader":
+    def read_subreader(self, size: int) -> ByteReader:
         """Consume the next `size` bytes, and return a separate reader for them."""
         return ByteReader(memoryview(self.read_bytes(size)))
 

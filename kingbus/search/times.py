@@ -94,7 +94,7 @@ class _TimeParser:
             )
             found.astimezone(UTC)
         # Refuse an impossible date, and a time whose conversion to UTC would fall outside the years 1 to 9999.
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise self._build_time_error("has a date that does not exist or is outside the supported years") from None
         return found
 
@@ -187,7 +187,7 @@ class _TimeParser:
                 return here
         try:
             return self._attach_zone_if_unambiguous(local, ZoneInfo(zone))
-        except (ZoneInfoNotFoundError, ValueError, OSError):
+        except ZoneInfoNotFoundError, ValueError, OSError:
             raise self._build_time_error(f"has the unknown time zone {zone!r}") from None
 
     def _timezone_from_utc_offset(self, offset: re.Match[str]) -> timezone:

@@ -7,7 +7,7 @@ may wait for it.
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -32,12 +32,11 @@ occupies a CPU core.
 """
 
 _archive_thread_limiter = trio.lowlevel.RunVar[trio.CapacityLimiter]("archive readers")
-_T = TypeVar("_T")
 
 
 async def open_log_with_archive(
     live: ReadableBinlog,
-    archive: "Archiver | None",
+    archive: Archiver | None,
     *,
     retry_for_seconds: float = ARCHIVE_RETRY_TOTAL_SECONDS,
     answer_seconds: float = ARCHIVE_REQUEST_TIMEOUT_SECONDS,
@@ -54,7 +53,7 @@ async def open_log_with_archive(
 
     catalogue = archive.catalogue
 
-    async def call_with_timeout(call: Callable[[], Awaitable[_T]]) -> _T:
+    async def call_with_timeout[T](call: Callable[[], Awaitable[T]]) -> T:
         with trio.move_on_after(answer_seconds):
             return await call()
         raise ArchiveStorageError(f"{catalogue.store.display_location} has not answered for {answer_seconds:g} s")
@@ -63,7 +62,7 @@ async def open_log_with_archive(
         _retry_archive_storage_call, partial(call_with_timeout, archive.reload_catalogue), retry_for_seconds
     )
 
-    async def fetch(file: "ArchivedFile", number: int) -> bytes:
+    async def fetch(file: ArchivedFile, number: int) -> bytes:
         read = partial(file.read_chunk, catalogue.store, number)
         in_thread = partial(
             trio.to_thread.run_sync, read, abandon_on_cancel=True, limiter=_get_archive_thread_limiter()
@@ -90,7 +89,7 @@ def _get_archive_thread_limiter() -> trio.CapacityLimiter:
         return _archive_thread_limiter.get()
 
 
-async def _retry_archive_storage_call(call: Callable[[], Awaitable[_T]], seconds_max: float) -> _T:
+async def _retry_archive_storage_call[T](call: Callable[[], Awaitable[T]], seconds_max: float) -> T:
     """Run `call`, a request to the binlog archive's storage, and retry on ArchiveStorageError for
     up to `seconds_max`. Then raise the last ArchiveStorageError.
     """

@@ -150,7 +150,7 @@ class ClusterCertificateAuthority:
     key: ec.EllipticCurvePrivateKey = field(repr=False)
 
     @staticmethod
-    def derive_from_cluster_key(secret: ClusterKeyring, generation: int = 1) -> "ClusterCertificateAuthority":
+    def derive_from_cluster_key(secret: ClusterKeyring, generation: int = 1) -> ClusterCertificateAuthority:
         """Derive the CA's signing key from the shared cluster key `secret`, and return the CA.
         `generation` starts at 1 and increases with each CA rotation.
         """
@@ -173,7 +173,7 @@ class ClusterCertificateAuthority:
     def _self_signed_certificate(self) -> x509.Certificate:
         return _sign_ca_certificate(self, by=self)
 
-    def cross_sign_successor_ca(self, successor: "ClusterCertificateAuthority") -> "ReplacedCaCertificates":
+    def cross_sign_successor_ca(self, successor: ClusterCertificateAuthority) -> ReplacedCaCertificates:
         """When this CA is replaced by `successor`, sign the successor's certificate with this CA's key. Return both
         certificates, so that clients that trust only this CA can verify the new one.
         """
@@ -250,7 +250,7 @@ class ClusterCertificateAuthority:
             return False
         try:
             shown.verify_directly_issued_by(self._self_signed_certificate)
-        except (ValueError, TypeError, InvalidSignature):
+        except ValueError, TypeError, InvalidSignature:
             return False
         return True
 
@@ -390,7 +390,7 @@ class TrustedAuthorities:
         coming = trusted_authorities_pem(self.next_cluster_key, 1) if self.next_cluster_key is not None else ""
         return trusted_authorities_pem(self.secret, self.generation) + coming
 
-    def with_newer_ca_from_certificate(self, certificate: bytes) -> "TrustedAuthorities":
+    def with_newer_ca_from_certificate(self, certificate: bytes) -> TrustedAuthorities:
         """Return the set of CAs to trust after another cluster member has presented `certificate` (DER).
 
         If a newer rotation of the cluster's CA issued the certificate, the CA was rotated while this node was away, so
@@ -398,7 +398,7 @@ class TrustedAuthorities:
         """
         return self._find_authorities_for_issuer(certificate, CA_GENERATIONS_MAX) or self
 
-    def is_older_than(self, other: "TrustedAuthorities") -> bool:
+    def is_older_than(self, other: TrustedAuthorities) -> bool:
         """Return whether `other` is based on a later rotation of the cluster's certificate authority than `self`, or on
         the cluster key that is replacing the current key.
         """
@@ -421,7 +421,7 @@ class TrustedAuthorities:
             accepted += _iter_trusted_ca_generations(self.next_cluster_key, 1)
         return any(each.is_ownership_signature_valid(member, fingerprint, signature) for each in accepted)
 
-    def _find_authorities_for_issuer(self, certificate: bytes, ahead: int) -> "TrustedAuthorities | None":
+    def _find_authorities_for_issuer(self, certificate: bytes, ahead: int) -> TrustedAuthorities | None:
         shown = parse_certificate(certificate)
         if shown is None:
             return None

@@ -19,7 +19,7 @@ def stat_aws_config_files() -> list[tuple[int, ...]]:
         try:
             found = Path(os.path.expandvars(os.environ.get(variable, default))).expanduser().stat()
         # `expanduser` raises RuntimeError if the user has no home directory.
-        except (OSError, RuntimeError):
+        except OSError, RuntimeError:
             versions.append(())
         else:
             versions.append((found.st_ino, found.st_size, found.st_ctime_ns))

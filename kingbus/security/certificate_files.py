@@ -376,7 +376,7 @@ def _load_signed_crl(path: Path, text: bytes, chain: Iterable[x509.Certificate])
 def _is_crl_signed_by(found: x509.CertificateRevocationList, by: x509.Certificate) -> bool:
     try:
         return found.is_signature_valid(by.public_key())  # type: ignore[arg-type]  # or TypeError
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         return False
 
 
@@ -399,7 +399,7 @@ def _build_key_pair_load_error(pair: CertificateAndKey, key: Path, error: OSErro
 def _is_ca_certificate(certificate: x509.Certificate) -> bool:
     try:
         found = certificate.extensions.get_extension_for_class(x509.BasicConstraints)
-    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):
+    except ValueError, x509.ExtensionNotFound, x509.DuplicateExtension:
         return certificate.issuer == certificate.subject
     return found.value.ca or certificate.issuer == certificate.subject
 
@@ -407,7 +407,7 @@ def _is_ca_certificate(certificate: x509.Certificate) -> bool:
 def _key_matches_certificate(key: bytes, certificate: x509.Certificate) -> bool:
     try:
         return serialization.load_pem_private_key(key, password=None).public_key() == certificate.public_key()
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         return False
 
 
@@ -421,7 +421,7 @@ def _subject_alt_names(certificate: x509.Certificate) -> list[object]:
     """Return the host names and IP addresses in a certificate's subjectAltName."""
     try:
         found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension):
+    except ValueError, x509.ExtensionNotFound, x509.DuplicateExtension:
         return []
     return [each.value for each in found if isinstance(each, (x509.DNSName, x509.IPAddress))]
 

@@ -9,14 +9,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from kingbus.log import get_logger
 from kingbus.security.certificate_files import CertificateError
 
 _log = get_logger("certificates")
 
-T = TypeVar("T")
 FileChangeStamps = tuple[tuple[int, ...] | None, ...]
 
 
@@ -39,7 +37,7 @@ class CertificateState:
     """Whether the certificate in use has expired or is not valid yet."""
 
 
-class CertificateFileReloader(Generic[T]):
+class CertificateFileReloader[T]:
     """Holds `value`, the parsed content of TLS certificate files, and reloads it when the files change.
 
     `key` is the configuration key that names the files. The class is thread-safe, and its methods do blocking I/O.
@@ -114,6 +112,6 @@ def file_change_stamp(path: Path) -> tuple[int, ...] | None:
     """Return a value that changes with the file, its permissions, or a symlink on its path."""
     try:
         found = path.stat()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns

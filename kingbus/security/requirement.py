@@ -109,7 +109,7 @@ class AccountTlsRequirement:
     cipher: str = ""
 
     @classmethod
-    def stored(cls, record: TlsRequirement) -> "AccountTlsRequirement":
+    def stored(cls, record: TlsRequirement) -> AccountTlsRequirement:
         """Build an account's TLS requirement (its REQUIRE clause) from the protobuf message that is stored in the Raft
         log.
         """

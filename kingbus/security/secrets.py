@@ -243,7 +243,7 @@ class ClusterKeyring:
             )
         try:
             plain = AESGCM(self.key).decrypt(sealed.nonce, sealed.ciphertext, purpose.encode())
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise WrongKeyError(f"the encrypted {purpose} cannot be decrypted with cluster key {self.key_id}") from None
         return plain.decode()
 

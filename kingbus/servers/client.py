@@ -63,10 +63,6 @@ _LAST_WORKER_ERROR_QUERY: Final = (
     " WHERE channel_name = %s AND last_error_number <> 0"
     " ORDER BY last_error_timestamp DESC LIMIT 1"
 )
-_OP_LEGACY_SERVER_CONNECT: Final = 0x4
-"""The value of OpenSSL's SSL_OP_LEGACY_SERVER_CONNECT, which allows TLS with old servers that lack secure
-renegotiation. Python's `ssl` defines the constant only from 3.12 on.
-"""
 _LENIENT_UTF8_CODEC_NAME: Final = "kingbus_utf8"
 """The name of a UTF-8 codec that escapes invalid bytes. A server may cut statements in the process list in the middle
 of a character.
@@ -144,7 +140,7 @@ def open_mysql_connection(
     # ciphers allowed. This loses no security, because a server without TLS is accepted too.
     context = create_bare_tls_context(tls)
     context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
-    context.options |= _OP_LEGACY_SERVER_CONNECT
+    context.options |= ssl.OP_LEGACY_SERVER_CONNECT  # Such servers lack secure renegotiation.
     context.set_ciphers("DEFAULT:@SECLEVEL=0")
     return log_in(context)
 
@@ -269,9 +265,9 @@ class BlockingDatabaseClient:
 
     def list_certificates(self) -> list[bytes]:
         """Return the certificates that the server has shown, in PEM and its own first. Without TLS there are none."""
-        # Python offers the chain in public only from 3.13 on.
-        tls = getattr(cast("Parts", self._ensure_connected(0.0))._sock, "_sslobj", None)  # noqa: SLF001
-        return [each.public_bytes().encode() for each in (tls.get_unverified_chain() if tls else None) or ()]
+        sock = cast("Parts", self._ensure_connected(0.0))._sock  # noqa: SLF001
+        chain = sock.get_unverified_chain() if isinstance(sock, ssl.SSLSocket) else []
+        return [ssl.DER_cert_to_PEM_cert(each).encode() for each in chain]
 
     def replica_status(self, *, seconds: float = 0.0) -> list[ReplicaStatus]:
         """Run SHOW REPLICA STATUS (or its equivalent), and return one status for each replication channel. The list is
@@ -315,7 +311,7 @@ class BlockingDatabaseClient:
             is_managed=provider is not None,
         )
 
-    def stream_binlog_events(self, skipped: GtidSet) -> Generator[bytes, None, None]:
+    def stream_binlog_events(self, skipped: GtidSet) -> Generator[bytes]:
         """Open a separate connection, and yield the events of the server's binary log, except for the transactions in
         the GTID set `skipped`.
 
@@ -326,11 +322,11 @@ class BlockingDatabaseClient:
         command = by_position("", FIRST_EVENT_POSITION, server_id=0, flags=DumpFlag.NON_BLOCK)
         return self._stream(command, f", @slave_connect_state = '{MariadbGtidPosition.from_gtid_set(skipped)}'")
 
-    def stream_binlog_file(self, name: str) -> Generator[bytes, None, None]:
+    def stream_binlog_file(self, name: str) -> Generator[bytes]:
         """Open a separate connection, and yield the events from the beginning of the file `name` on."""
         return self._stream(by_position(name, FIRST_EVENT_POSITION, server_id=0, flags=DumpFlag.NON_BLOCK))
 
-    def _stream(self, command: tuple[int, bytes], more_settings: str = "") -> Generator[bytes, None, None]:
+    def _stream(self, command: tuple[int, bytes], more_settings: str = "") -> Generator[bytes]:
         connection = self._log_in()
         parts = cast("Parts", connection)
         with contextlib.closing(connection), _translate_pymysql_errors(self.address):
@@ -408,7 +404,7 @@ class BlockingDatabaseClient:
         try:
             with _translate_pymysql_errors(self.address):
                 yield
-        except (ServerConnectionLostError, KeyboardInterrupt):
+        except ServerConnectionLostError, KeyboardInterrupt:
             self.close()
             raise
 

@@ -14,7 +14,7 @@ import ssl
 from collections.abc import Callable, Sequence
 from functools import partial
 from ssl import SSLSocket
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import pymysql
 import trio
@@ -100,15 +100,13 @@ _MISSING_PRIVILEGE_ERROR_CODES: Final = frozenset((1044, 1045, 1227))
 REPLICATION SLAVE.
 """
 
-_T = TypeVar("_T")
-
 
 class SourceConnection:
     """A connection to the source database server, for querying its state and then receiving its binlog. Create
     instances with `open`.
     """
 
-    def __init__(self, connection: "Connection[Any]", address: str, user: str, seconds: float) -> None:
+    def __init__(self, connection: Connection[Any], address: str, user: str, seconds: float) -> None:
         self._connection = connection
         self._user = user
         self._silence_max = max(seconds, DUMP_SILENCE_SECONDS_MAX)
@@ -144,7 +142,7 @@ class SourceConnection:
         traits: ClientSessionOptions | None = None,
         port: int = 0,
         is_bare: bool = False,
-    ) -> "SourceConnection":
+    ) -> SourceConnection:
         """Connect to a source database server and log in.
 
         `compression` is empty, zlib or zstd, and the source must support it. `contexts` caches TLS contexts between
@@ -302,7 +300,7 @@ class SourceConnection:
     async def query_start_time(self) -> int:
         return await self._run(self._questions.query_start_time)
 
-    async def run_queries_in_thread(self, ask: Callable[[ServerQueries], _T]) -> _T:
+    async def run_queries_in_thread[T](self, ask: Callable[[ServerQueries], T]) -> T:
         """Call `ask` in a worker thread, passing it an object that runs blocking queries on this connection, and return
         its result.
         """
@@ -519,9 +517,9 @@ class SourceConnection:
         assert self._socket is not None, "the dump was started"
         try:
             return self._socket.recv_into(room)
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             return None
-        except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
+        except ssl.SSLZeroReturnError, ssl.SSLEOFError:
             return 0
         except OSError as error:
             raise SourceUnreachableError(f"{self.address}: connection lost ({error})") from error
@@ -586,7 +584,7 @@ class SourceConnection:
         while rest:
             try:
                 rest = rest[self._socket.send(rest) :]
-            except (BlockingIOError, ssl.SSLWantWriteError):
+            except BlockingIOError, ssl.SSLWantWriteError:
                 with own_delay.move_on_after(DUMP_SILENCE_SECONDS_MAX - own_delay.seconds_since(began_at)):
                     await trio.lowlevel.wait_writable(self._socket)
                     continue
@@ -605,7 +603,7 @@ class SourceConnection:
             with contextlib.suppress(pymysql.err.MySQLError):
                 self._connection.close()
 
-    async def _run(self, call: Callable[[], _T]) -> _T:
+    async def _run[T](self, call: Callable[[], T]) -> T:
         opened = self._parts._sock  # noqa: SLF001
         if opened is None:
             raise SourceUnreachableError(f"{self.address}: connection lost")
@@ -637,7 +635,7 @@ async def _open_tcp_socket(target: Address, origin: str | None, seconds: float) 
     return opened
 
 
-async def _run_cancellable_in_thread(opened: socket.socket | CompressedSocket, call: Callable[[], _T]) -> _T:
+async def _run_cancellable_in_thread[T](opened: socket.socket | CompressedSocket, call: Callable[[], T]) -> T:
     """Run a blocking socket call in a thread. A cancellation shuts the socket down and waits for the thread."""
 
     def shut_down(_raise_cancel: object = None) -> trio.lowlevel.Abort:
@@ -656,7 +654,7 @@ async def _run_cancellable_in_thread(opened: socket.socket | CompressedSocket, c
             await trio.lowlevel.checkpoint_if_cancelled()
             trio.lowlevel.start_thread_soon(partial(task.context.copy().run, call), deliver)
             try:
-                return cast("_T", await trio.lowlevel.wait_task_rescheduled(shut_down))
+                return cast("T", await trio.lowlevel.wait_task_rescheduled(shut_down))
             finally:
                 await trio.lowlevel.checkpoint_if_cancelled()
     except trio.Cancelled:

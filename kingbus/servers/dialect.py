@@ -38,12 +38,12 @@ class ReplicationSqlDialect:
     version: tuple[int, ...]
 
     @classmethod
-    def from_flavor_and_version(cls, flavor: str, version: str) -> "ReplicationSqlDialect":
+    def from_flavor_and_version(cls, flavor: str, version: str) -> ReplicationSqlDialect:
         """Create the dialect for a flavor and a version string such as `8.4.6-log`."""
         return cls(flavor=flavor or MYSQL, version=parse_server_version(version).numbers or _DEFAULT_SERVER_VERSION)
 
     @classmethod
-    def from_version_string(cls, version: str) -> "ReplicationSqlDialect":
+    def from_version_string(cls, version: str) -> ReplicationSqlDialect:
         """Create the dialect from a server's version string alone, which also shows the flavor."""
         return cls.from_flavor_and_version(parse_server_version(version).flavor, version)
 

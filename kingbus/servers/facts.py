@@ -156,7 +156,7 @@ class DatabaseServerFacts:
         return dict(json_form.to_json_value(self))
 
     @classmethod
-    def from_json(cls, data: Mapping[str, Any]) -> "DatabaseServerFacts":
+    def from_json(cls, data: Mapping[str, Any]) -> DatabaseServerFacts:
         """Rebuild a server's observed state from the JSON that `to_json` produced, ignoring unknown fields. Raises
         ValueError if a value has the wrong type.
         """

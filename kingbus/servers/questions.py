@@ -136,7 +136,7 @@ class SourceQueries(ServerQueries):
     connection that is logged in.
     """
 
-    def __init__(self, connection: "Connection[Any]", address: str) -> None:
+    def __init__(self, connection: Connection[Any], address: str) -> None:
         self._connection = connection
         self._address = address
         self._version = ""
@@ -169,8 +169,6 @@ class SourceQueries(ServerQueries):
         """The server's version from SELECT VERSION(). The version in the handshake is not used, because a proxy may put
         its own version there.
         """
-        # Cache the version by hand, because in Python 3.11 all instances share the lock of a `cached_property`. A
-        # frozen server would then block the connections to all other servers.
         self._version = self._version or self._query_single_value("SELECT VERSION()")
         return self._version.removeprefix(_MARIADB_VERSION_PREFIX)
 
@@ -402,7 +400,7 @@ class SourceQueries(ServerQueries):
     def _read_account(self) -> str:
         try:
             return self._query_single_value("SELECT CURRENT_USER()")
-        except (ServerRefusedError, SourceBusyError):
+        except ServerRefusedError, SourceBusyError:
             return ""
 
     def _read_host_port_and_datadir(self) -> str:
@@ -592,7 +590,7 @@ class SourceQueries(ServerQueries):
         """Read the binlog retention of Amazon RDS in hours, or return None if the user may not see it."""
         try:
             return expiry.parse_rds_retention_hours(self.rows(expiry.RDS_RETENTION_QUERY))
-        except (SourceRefusedError, SourceBusyError):
+        except SourceRefusedError, SourceBusyError:
             return None
 
     def _query_replication_group(self) -> ReplicationGroup | None:

@@ -50,7 +50,7 @@ class ServerQueries(ABC):
         for statement in statements:
             try:
                 return self.ask(statement)
-            except (ServerRefusedError, SourceBusyError):
+            except ServerRefusedError, SourceBusyError:
                 continue
         return None
 

@@ -97,7 +97,7 @@ class ReplicaStatus:
     """The channel's TLS options, named as in CHANGE REPLICATION SOURCE without `SOURCE_`. Empty without TLS."""
 
     @classmethod
-    def from_status_row(cls, row: Mapping[str, Any]) -> "ReplicaStatus":
+    def from_status_row(cls, row: Mapping[str, Any]) -> ReplicaStatus:
         """Parse a row of SHOW REPLICA STATUS or SHOW SLAVE STATUS, with the column names of any version."""
         named = {
             name.replace("Master", "Source").replace("Slave", "Replica"): str(value)

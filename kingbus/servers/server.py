@@ -54,7 +54,7 @@ class OperatorAccount:
 
     def create_server_connection(
         self, address: str, *, login_seconds: float = 0.0, seconds: float = 10.0
-    ) -> "AdminServerConnection":
+    ) -> AdminServerConnection:
         """Create a connection to this address, which logs in on first use."""
         return AdminServerConnection(
             address,
@@ -78,7 +78,7 @@ class AdminServerConnection(BlockingDatabaseClient, ServerQueries):
     cached_binlog_filters: Mapping[str, str] | None = None
     _started = 0
 
-    def create_second_connection(self) -> "AdminServerConnection":
+    def create_second_connection(self) -> AdminServerConnection:
         """Create another connection to the same server, whose login may take as long as a query."""
         return AdminServerConnection(
             self.address,

@@ -44,7 +44,7 @@ class StartFaults:
         return {**facts, _REPORT_KEY: json_form.to_json_value(self)}
 
     @classmethod
-    def find_in(cls, facts: Mapping[str, Any] | None) -> "StartFaults":
+    def find_in(cls, facts: Mapping[str, Any] | None) -> StartFaults:
         """Return no faults if the guard has sent none, or what this release cannot read."""
         try:
             found: StartFaults = json_form.dataclass_from_json(cls, (facts or {}).get(_REPORT_KEY, {}))

@@ -89,7 +89,7 @@ class PassThroughConnection:
             while True:
                 try:
                     rest = rest[self._socket.send(rest[:SOURCE_READ_BYTES_MAX]) :]
-                except (BlockingIOError, ssl.SSLWantWriteError):
+                except BlockingIOError, ssl.SSLWantWriteError:
                     pass
                 except OSError as error:
                     raise self._connection_lost_error(error) from error
@@ -123,7 +123,7 @@ class PassThroughConnection:
             while size < SOURCE_READ_BYTES_MAX and (piece := self._socket.recv(_SOCKET_RECV_BYTES)):
                 pieces.append(piece)
                 size += len(piece)
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             reason = ""
         except OSError as error:
             reason = str(error)

@@ -56,7 +56,7 @@ class UnreadableEvent:
         """Whether the event arrived, so that the network may be at fault."""
         return isinstance(self.cause, ChecksumMismatchError | MalformedStreamError)
 
-    def repeats(self, earlier: "UnreadableEvent | None") -> bool:
+    def repeats(self, earlier: UnreadableEvent | None) -> bool:
         """Return whether the relay has got no further since the `earlier` failure."""
         return earlier is not None and earlier.log_end == self.log_end
 

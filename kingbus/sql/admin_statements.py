@@ -7,7 +7,7 @@ raises error 1235, and is never silently ignored. Passwords are kept in fields t
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Final, Literal, TypeVar
+from typing import Final, Literal
 
 from kingbus.accounts.hosts import ACCOUNT_HOST_CHARS_MAX, InvalidAccountHostError, parse_account_host
 from kingbus.accounts.users import rights_from_privileges
@@ -28,8 +28,6 @@ from kingbus.state.accounts import ANY_HOST
 
 USER_NAME_CHARS_MAX: Final = 32
 """The maximum length of a user name, as in MySQL."""
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -352,7 +350,7 @@ def parse_revoke(reader: TokenReader) -> UserStatement:
     return UserStatement(action="revoke", users=_parse_comma_list(reader, parse_account), rights=rights)
 
 
-def _parse_comma_list(reader: TokenReader, read: Callable[[TokenReader], _T]) -> tuple[_T, ...]:
+def _parse_comma_list[T](reader: TokenReader, read: Callable[[TokenReader], T]) -> tuple[T, ...]:
     found = [read(reader)]
     while reader.accept_operator(","):
         found.append(read(reader))

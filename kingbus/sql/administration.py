@@ -62,7 +62,7 @@ class ClusterAdministration(Protocol):
     Each method returns after this node has applied the change, and may raise MySQLError.
     """
 
-    def for_channel(self, name: str) -> "ClusterAdministration | None":
+    def for_channel(self, name: str) -> ClusterAdministration | None:
         """Return the `ClusterAdministration` of the channel with this lower-case name; None if there is no such
         channel.
         """
@@ -112,7 +112,7 @@ class ClusterAdministration(Protocol):
         ...
 
     async def write_audit_log_entry(
-        self, change: str, *, by: "ExecutingUser", refusal: str, names_channel: bool = False
+        self, change: str, *, by: ExecutingUser, refusal: str, names_channel: bool = False
     ) -> None:
         """Write the description `change` of a statement executed by the user `by` to the audit log.
         `refusal` is the error if the statement was refused.

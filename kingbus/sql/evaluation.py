@@ -77,7 +77,7 @@ class EvaluationScope:
     """The indexes of the columns whose names keep the table's spelling in the result, instead of the
     query's spelling.
     """
-    outer_scope: "EvaluationScope | None" = None
+    outer_scope: EvaluationScope | None = None
     run_subquery: SubqueryRunner | None = None
     """The function that executes a subquery; None where subqueries are not supported."""
 

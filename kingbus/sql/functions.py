@@ -79,7 +79,7 @@ def _parse_datetime(value: CellValue) -> datetime | None:
     try:
         found = datetime.fromisoformat(str(value))
         return found.replace(tzinfo=UTC) if found.tzinfo is None else found.astimezone(UTC)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
 
 

@@ -155,7 +155,7 @@ async def _apply_unions(
         found = await execute_select(other, scope)
         if len(found.columns) != len(columns):
             raise MySQLError(1222, "21000", "The used SELECT statements have a different number of columns")
-        columns = list(map(_merge_union_column_types, columns, found.columns))
+        columns = list(map(_merge_union_column_types, columns, found.columns, strict=False))
         rows += found.rows
         if not keeps_equal:
             await _charge_budget_and_yield(scope, len(rows) // 4, "UNION")

@@ -142,7 +142,7 @@ class ServerProperties(SystemVariableValueProvider, Protocol):
         ...
 
     @property
-    def channels(self) -> Mapping[str, "ServerProperties"]:
+    def channels(self) -> Mapping[str, ServerProperties]:
         """The replication channels that SHOW REPLICA STATUS lists for a client, by name, starting with the channel to
         which the client connected. A client of the default channel, whose name is empty, sees all channels.
         """
@@ -155,19 +155,19 @@ class ServerProperties(SystemVariableValueProvider, Protocol):
         """
         ...
 
-    def as_of_recovery_end(self, end: BinlogStopPosition) -> "ServerProperties":
+    def as_of_recovery_end(self, end: BinlogStopPosition) -> ServerProperties:
         """Return a view of the relay whose binlog stops after the transaction at `end`, for a server that is doing a
         point-in-time recovery.
         """
         ...
 
-    def with_renumbered_file_names(self) -> "ServerProperties":
+    def with_renumbered_file_names(self) -> ServerProperties:
         """Return a view of the relay in which the numbers in binlog file names always increase, even after a change of
         source. Change data capture (CDC) connectors are shown these names.
         """
         ...
 
-    def with_names_rising_after_place(self) -> "ServerProperties":
+    def with_names_rising_after_place(self) -> ServerProperties:
         """Return the view for other clients, which see those names too after a change of source without GTIDs."""
         ...
 
@@ -222,7 +222,7 @@ class ClientConnections(Protocol):
         """Close the connections of the replicas that can move to another node by themselves."""
         ...
 
-    def kill(self, thread_id: int, *, by: "Session", query_only: bool) -> None:
+    def kill(self, thread_id: int, *, by: Session, query_only: bool) -> None:
         """Execute KILL: close the connection `thread_id`, or with `query_only` stop only its binlog stream. Raises
         MySQL error 1094 for an unknown id, and 1095 for another user's connection.
         """

@@ -50,7 +50,7 @@ class FunctionCall:
     """A function call, with the function's name in lower case."""
 
     name: str
-    arguments: "tuple[Expression, ...]"
+    arguments: tuple[Expression, ...]
     is_distinct: bool = False
 
 
@@ -63,16 +63,16 @@ class OperatorExpression:
     """
 
     operator: str
-    operands: "tuple[Expression, ...]"
+    operands: tuple[Expression, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class CaseExpression:
     """A CASE expression: the optional value to compare, the (WHEN, THEN) pairs, and the ELSE value."""
 
-    compared_value: "Expression | None"
-    when_then_pairs: "tuple[tuple[Expression, Expression], ...]"
-    else_value: "Expression"
+    compared_value: Expression | None
+    when_then_pairs: tuple[tuple[Expression, Expression], ...]
+    else_value: Expression
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,7 @@ class Subquery:
     EXISTS test.
     """
 
-    select: "SelectStatement"
+    select: SelectStatement
     exists: bool = False
 
 
@@ -105,7 +105,7 @@ class TableReference:
     name: str = ""
     database: str = ""
     alias: str = ""
-    query: "SelectStatement | None" = None
+    query: SelectStatement | None = None
     join_type: typing.Literal["inner", "left"] = "inner"
     on_condition: Expression | None = None
     using_columns: tuple[str, ...] = ()
@@ -125,7 +125,7 @@ class SelectStatement:
     having_condition: Expression | None = None
     order_by: tuple[tuple[Expression, bool], ...] = ()
     """The ORDER BY expressions, each with a flag that is True for DESC."""
-    union_queries: "tuple[tuple[SelectStatement, bool], ...]" = ()
+    union_queries: tuple[tuple[SelectStatement, bool], ...] = ()
     """The queries that follow UNION, each with a flag that is True for UNION ALL. ORDER BY and LIMIT then apply to the
     combined result.
     """

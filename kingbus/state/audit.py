@@ -17,7 +17,7 @@ AUDIT_LINE_BYTES_MAX: Final = 8 << 10
 BYTES_MAX: Final = 256 << 10
 
 
-def append_audit_lines(state: "RelayStateData", added: AuditLines) -> str:
+def append_audit_lines(state: RelayStateData, added: AuditLines) -> str:
     """Append lines to the replicated audit log, and drop the oldest lines that exceed the log's size limits.
 
     Returns "" on success. If a line is too long, nothing is appended and the reason is returned.

@@ -5,7 +5,7 @@ No Raft log command is applied here. `relay_state.py` lists which module applies
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from google.protobuf.message import Message
 
@@ -502,10 +502,7 @@ class RelayStateData:
             assert self.next_sequence == 0
 
 
-_M = TypeVar("_M", bound=Message)
-
-
-def copy_protobuf_message(message: _M) -> _M:
+def copy_protobuf_message[M: Message](message: M) -> M:
     """Return a deep copy of a protobuf message, so that a caller's later changes cannot alter the stored state."""
     copied = type(message)()
     copied.CopyFrom(message)

@@ -62,9 +62,9 @@ def try_apply_batch_fast(
     starts = unpack(f"<{transactions}I", encoded_starts)
     # Check that every packet is at least as long as a packet header, and that every transaction has at least one
     # packet. The last packet and the last transaction end where the batch ends.
-    if offsets[0] or min(map(sub, (*offsets[1:], size), offsets)) < PACKET_HEADER_BYTES:
+    if offsets[0] or min(map(sub, (*offsets[1:], size), offsets, strict=False)) < PACKET_HEADER_BYTES:
         return None
-    if min(map(sub, (*starts[1:], count), starts)) < 1:
+    if min(map(sub, (*starts[1:], count), starts, strict=False)) < 1:
         return None
     runs = [
         (run.uuid, run.tag, run.first, run.last) for run in meta.gtid_runs[:]

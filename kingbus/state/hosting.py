@@ -27,7 +27,7 @@ def judge_hosting(config: SourceConfig, choice: SourceChoice, *, address: str, v
     return Hosting.PRESUMED if config.user.startswith(RELAY_USER) and not config.semi_sync else Hosting.OWN
 
 
-def judge_source_hosting(state: "RelayState") -> Hosting:
+def judge_source_hosting(state: RelayState) -> Hosting:
     """Judge a channel's source by what is stored, which outlasts an outage of that server."""
     choice, source = state.choice or SourceChoice(), state.source
     return judge_hosting(

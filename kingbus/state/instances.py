@@ -73,7 +73,8 @@ class DatabaseInstance:
         `GET /instances`.
         """
         known = {each.name: row[each.name] for each in fields(cls) if each.name in row}
-        return cls(**known | {"suspect": row.get("suspect") or ""})
+        known["suspect"] = row.get("suspect") or ""
+        return cls(**known)
 
 
 def list_instances(choice: SourceChoice, config: SourceConfig | None) -> list[DatabaseInstance]:

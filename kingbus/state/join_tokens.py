@@ -22,7 +22,7 @@ used" or "expired" instead of "unknown".
 """
 
 
-def apply_join_token(state: "RelayStateData", token: JoinToken) -> str:
+def apply_join_token(state: RelayStateData, token: JoinToken) -> str:
     """Store a token that lets a new node join the cluster, or record that such a token was used or revoked. Returns ""
     on success, and otherwise the reason why nothing was changed.
     """
@@ -46,7 +46,7 @@ def apply_join_token(state: "RelayStateData", token: JoinToken) -> str:
     return ""
 
 
-def describe_exceeded_token_limit(state: "RelayStateData", token: JoinToken) -> str:
+def describe_exceeded_token_limit(state: RelayStateData, token: JoinToken) -> str:
     """Return an error message if the cluster already has the maximum number of unused tokens for joining, so that
     `token` cannot be added. Otherwise return "".
     """

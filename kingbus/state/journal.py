@@ -14,7 +14,7 @@ JOURNAL_LINES_MAX: Final = 1000
 JOURNAL_SIZE_LIMITS: Final = LogSizeLimits(lines_max=JOURNAL_LINES_MAX, line_bytes_max=2 << 10, bytes_max=128 << 10)
 
 
-def append_journal_lines(state: "RelayStateData", added: JournalLines) -> str:
+def append_journal_lines(state: RelayStateData, added: JournalLines) -> str:
     """Append lines to the cluster's event journal, and drop the oldest lines that exceed the journal's size limits.
 
     Returns "" on success. If a line is too long, nothing is appended and the reason is returned.

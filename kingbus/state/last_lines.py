@@ -6,11 +6,8 @@ from a Raft snapshot, therefore ends up with the same lines as the other nodes.
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from kingbus.pb.command_pb2 import AuditLine, JournalLine
-
-LogLineT = TypeVar("LogLineT", AuditLine, JournalLine)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,12 +21,12 @@ class LogSizeLimits:
     bytes_max: int
 
 
-def has_oversized_line(lines: Iterable[LogLineT], limits: LogSizeLimits) -> bool:
+def has_oversized_line[LogLineT: (AuditLine, JournalLine)](lines: Iterable[LogLineT], limits: LogSizeLimits) -> bool:
     """Return whether any line is longer than `limits.line_bytes_max`."""
     return any(line.ByteSize() > limits.line_bytes_max for line in lines)
 
 
-def append_lines_dropping_oldest(
+def append_lines_dropping_oldest[LogLineT: (AuditLine, JournalLine)](
     held: Sequence[LogLineT], added: Iterable[LogLineT], index: int, limits: LogSizeLimits
 ) -> Sequence[LogLineT]:
     """Append the audit or journal lines `added` to the existing lines `held`, and return the newest lines that fit
@@ -51,6 +48,8 @@ def append_lines_dropping_oldest(
     return tuple(lines[len(lines) - count :])
 
 
-def select_lines_up_to_index(lines: Iterable[LogLineT], index: int) -> list[LogLineT]:
+def select_lines_up_to_index[LogLineT: (AuditLine, JournalLine)](
+    lines: Iterable[LogLineT], index: int
+) -> list[LogLineT]:
     """Return the audit or journal lines that were added by Raft log entries up to and including entry `index`."""
     return [line for line in lines if line.index <= index]

@@ -172,7 +172,7 @@ class RelayState(RelayStateData):
         return add_audit_and_journal_lines(record, self.audit, self.journal)
 
     @classmethod
-    def from_record(cls, record: StateRecord, files: Iterable[FileRow] = ()) -> "RelayState":
+    def from_record(cls, record: StateRecord, files: Iterable[FileRow] = ()) -> RelayState:
         """Build the replicated state as of the Raft log index `record.index` from its saved protobuf message.
 
         `files` is the stored metadata of the binlog files, in any order. Files that began after that index, or had been

@@ -270,7 +270,7 @@ def estimate_file_receive_times(files: Sequence[FileRow], now: float) -> list[fl
         times.append(row.last_received if 0 < row.last_received <= now else following)
         following = row.first_received if 0 < row.first_received <= now else times[-1]
     logged = (min(row.last_time, now) if row.last_time <= now + EVENT_LEAD_SECONDS_MAX else 0 for row in files)
-    return list(accumulate(map(max, reversed(times), logged), max))
+    return list(accumulate(map(max, reversed(times), logged, strict=False), max))
 
 
 def decide_automatic_purge(

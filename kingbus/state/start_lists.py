@@ -6,7 +6,7 @@ changes on the current lists gives the earlier lists. Points in time are given a
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias
 
 from kingbus.pb.command_pb2 import BackupNote, MemberAttributes, ServerConfig, User
 from kingbus.pb.record_pb2 import ListChange, RelayState
@@ -119,11 +119,7 @@ class ConfigUndoLog:
         start.ClearField("whole_version")
 
 
-_K = TypeVar("_K")
-_V = TypeVar("_V")
-
-
-def _undo_list_change(now: dict[_K, _V], key: _K, before: _V, change: ListChange) -> None:
+def _undo_list_change[K, V](now: dict[K, V], key: K, before: V, change: ListChange) -> None:
     if change.was_missing:
         now.pop(key, None)
     else:

@@ -69,7 +69,7 @@ class ColumnSpec:
     after_column: str | None = None
     """The column named after AFTER; an empty string for FIRST, and None if no position is given."""
 
-    def stores_like(self, other: "ColumnSpec") -> bool:
+    def stores_like(self, other: ColumnSpec) -> bool:
         """Tell whether both have the same name and type, whatever their defaults and comments."""
         first, second = (
             (

@@ -47,14 +47,14 @@ class _TableLifetime:
     """A CREATE TABLE IF NOT EXISTS that presumably created the table, because the schema was newly created and no
     earlier statement mentioned the table.
     """
-    like_table: "_TableLifetime | None" = None
-    trigger_copy_targets: "list[_TableLifetime]" = field(default_factory=list)
-    swap_statement_and_shadow: "tuple[LoggedDdlStatement, _TableLifetime] | None" = None
+    like_table: _TableLifetime | None = None
+    trigger_copy_targets: list[_TableLifetime] = field(default_factory=list)
+    swap_statement_and_shadow: tuple[LoggedDdlStatement, _TableLifetime] | None = None
     """If an online schema change replaced this table: the RENAME statement that swapped the tables, and the shadow
     table that took this table's name.
     """
-    replaced_table: "tuple[LoggedDdlStatement, _TableLifetime] | None" = None
-    tables_reusing_name: "list[tuple[LoggedDdlStatement, _TableLifetime]]" = field(default_factory=list)
+    replaced_table: tuple[LoggedDdlStatement, _TableLifetime] | None = None
+    tables_reusing_name: list[tuple[LoggedDdlStatement, _TableLifetime]] = field(default_factory=list)
     """The other tables that were created or renamed to a name that this table had before, each with the DDL statement
     that did so.
     """

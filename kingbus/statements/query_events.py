@@ -72,7 +72,7 @@ class QueryEvent:
     possibly_compressed_text: bytes
 
     @classmethod
-    def decode(cls, event: BytesLike) -> "QueryEvent":
+    def decode(cls, event: BytesLike) -> QueryEvent:
         """Split a binlog QUERY event, without its checksum, into header, status variables, default database and
         statement text. Raises MalformedEventError if the event is truncated.
         """
@@ -99,7 +99,7 @@ class QueryEvent:
             )
         return self.possibly_compressed_text
 
-    def with_plain_text(self, text: bytes) -> "QueryEvent":
+    def with_plain_text(self, text: bytes) -> QueryEvent:
         """Return this event as an uncompressed one, given the result of `text`."""
         if not self._is_compressed:
             return self

@@ -53,7 +53,7 @@ class QualifiedTableName:
     def __str__(self) -> str:
         return f"{self.schema}.{self.name}"
 
-    def may_be_same_table(self, other: "QualifiedTableName") -> bool:
+    def may_be_same_table(self, other: QualifiedTableName) -> bool:
         """Return whether this name and `other` can refer to the same table. Case is ignored, and the table name `*`
         matches every table in its schema.
         """

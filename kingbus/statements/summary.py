@@ -105,7 +105,7 @@ def summarize_transaction(events: Iterable[bytes]) -> TransactionSummary:
                 found = part
             if ends or kind == EventType.XID or (found is not None and found.weight is Weight.CHANGE):
                 return found or TransactionSummary(Weight.MAINTENANCE, "an empty transaction")
-    except (MalformedEventError, IndexError):
+    except MalformedEventError, IndexError:
         pass
     return UNREAD
 

@@ -371,7 +371,7 @@ class RaftLogAppender:
     def _make_disk_full_error(self, reason: str) -> DiskFullError:
         return DiskFullError(f"the disk of {self._directory} is full: {reason}")
 
-    def _take_savepoint(self) -> "_AppenderSavepoint":
+    def _take_savepoint(self) -> _AppenderSavepoint:
         assert not self._small, "flush first"
         assert not self._buffers
         return _AppenderSavepoint(
@@ -384,7 +384,7 @@ class RaftLogAppender:
             packed=(self.packer.data_bytes, self.packer.stored_bytes) if self.packer else (0, 0),
         )
 
-    def _roll_back_to_savepoint(self, mark: "_AppenderSavepoint") -> None:
+    def _roll_back_to_savepoint(self, mark: _AppenderSavepoint) -> None:
         self._offset = mark.offset
         self._start = mark.start
         self._previous = mark.previous_record_crc

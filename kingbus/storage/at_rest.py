@@ -171,7 +171,7 @@ class LogEncryptionKeyring:
     def __contains__(self, key_id: object) -> bool:
         return key_id in self._keys
 
-    def select_keys(self, key_ids: Iterable[str]) -> "LogEncryptionKeyring":
+    def select_keys(self, key_ids: Iterable[str]) -> LogEncryptionKeyring:
         """Return a keyring with only the keys in `key_ids`, skipping unknown ids."""
         return LogEncryptionKeyring(self._keys[key_id] for key_id in set(key_ids) if key_id in self._keys)
 
@@ -325,7 +325,7 @@ def decode_record_body(
         bound = _build_aead_associated_data(flags, length, index=index, term=term, entry_type=entry_type)
         try:
             rest = memoryview(cipher.decrypt(rest[:NONCE_BYTES], rest[NONCE_BYTES:], bound))
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise ValueError("the encrypted entry was modified or moved, so it cannot be decrypted") from None
     if len(rest) < _CRC_STRUCT.size:
         raise ValueError("the stored entry is too short to contain its checksum")

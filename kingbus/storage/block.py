@@ -164,7 +164,7 @@ def get_block_payload_offset(body: BytesLike) -> int:
 
 def decode_entry_block(
     body: BytesLike, flags: int, cipher: AESGCM | None, entry_range: BlockEntryRange
-) -> "DecodedEntryBlock":
+) -> DecodedEntryBlock:
     """Decrypt and parse a block of Raft log entries that was read from a packed segment file.
     The caller must have verified the block's checksum.
 
@@ -177,7 +177,7 @@ def decode_entry_block(
         nonce, sealed = rest[:NONCE_BYTES], rest[NONCE_BYTES:]
         try:
             rest = memoryview(cipher.decrypt(nonce, sealed, entry_range.encode_associated_data(flags)))
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise ValueError("the encrypted block was modified or moved, so it cannot be decrypted") from None
     if len(rest) < _PART_SIZES_STRUCT.size:
         raise ValueError("the block of Raft log entries is too short to contain its size fields")

@@ -113,9 +113,9 @@ class DatabaseWriteBatch:
         """Delete all keys from `start` up to, but not including, `stop`."""
         self._steps.append((WriteBatch.delete_range, (start, stop)))
 
-    def extend(self, other: "DatabaseWriteBatch") -> None:
+    def extend(self, other: DatabaseWriteBatch) -> None:
         """Append the changes of another batch to this batch."""
-        self._steps += other._steps  # noqa: SLF001 - of its own kind
+        self._steps += other._steps
 
     def to_rocksdb_batch(self) -> WriteBatch:
         """Build a new RocksDB `WriteBatch` from the changes, because RocksDB accepts each batch only once."""
@@ -275,7 +275,7 @@ class Database:
                     yield found, value
                     last = found
                 _raise_if_iteration_hit_damage(db, last, backwards=backwards)
-        except (AssertionError, GeneratorExit):
+        except AssertionError, GeneratorExit:
             raise
         except Exception as error:
             raise self._translate_rocksdb_error("reading", error) from error
@@ -318,7 +318,7 @@ class Database:
             db.flush()
 
     @contextmanager
-    def checkpoint(self, path: Path) -> Iterator["Database"]:
+    def checkpoint(self, path: Path) -> Iterator[Database]:
         """Create a RocksDB checkpoint (a consistent copy of the database) in a new directory, and yield the checkpoint
         opened for reading.
 

@@ -281,7 +281,7 @@ class RaftLogStore(RaftLogReader):
             raise
         except OSError as error:
             raise self._record_fatal_storage_error("writing the log", error) from error
-        except (StorageError, AssertionError):
+        except StorageError, AssertionError:
             # Refuse all later writes to the Raft log, because this write failed partway, and the file may no longer
             # match the writer's state in memory.
             self._failed = FatalStorageError(

@@ -47,5 +47,5 @@ def decrypt_span_summary(stored: bytes, keys: LogEncryptionKeyring) -> bytes | N
         return keys.get_segment_cipher(key.hex(), _SUMMARY_KEY_DERIVATION_SALT).decrypt(
             rest[:NONCE_BYTES], rest[NONCE_BYTES:], None
         )
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         return None

@@ -89,7 +89,7 @@ class SegmentPacker:
             )
         # Stop packing this Raft log segment, because its entries have meanwhile been purged or replaced by a Raft
         # snapshot.
-        except (CompactedError, UnavailableError):
+        except CompactedError, UnavailableError:
             self.abort_packing()
             return True
         except OSError as error:

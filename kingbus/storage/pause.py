@@ -54,7 +54,7 @@ def _retry(lock: Callable[[], None], deadline: float) -> bool:
     while True:
         try:
             lock()
-        except (BlockingIOError, DirectoryInUseError):
+        except BlockingIOError, DirectoryInUseError:
             if time.monotonic() >= deadline:
                 return False
             time.sleep(_RETRY_SECONDS)

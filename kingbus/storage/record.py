@@ -124,7 +124,7 @@ class LogStart:
         return fixed + conf_state_to_pb(self.conf_state).SerializeToString(deterministic=True)
 
     @classmethod
-    def unpack(cls, body: bytes) -> "LogStart":
+    def unpack(cls, body: bytes) -> LogStart:
         """Decode the Raft log's start position and the cluster membership from the body of a LOG_START record. Raises
         struct.error or protobuf's DecodeError if the body is invalid.
         """
@@ -157,7 +157,7 @@ class SyncMarkRecord:
         return SYNC_MARK_STRUCT.pack(self.segment_id, self.position, self.synced)
 
     @classmethod
-    def unpack(cls, body: bytes) -> "SyncMarkRecord":
+    def unpack(cls, body: bytes) -> SyncMarkRecord:
         """Decode a sync mark, which says up to which offset a Raft log segment file was synced, from the body of a
         SYNCED record. Raises struct.error if the length is wrong.
         """

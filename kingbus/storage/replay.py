@@ -106,7 +106,7 @@ class SegmentScanner:
         """The newest Raft term, vote and commit index that the scan of the segment file has found so far."""
         return HardState(*self._state)
 
-    def run(self) -> "SegmentScanner":
+    def run(self) -> SegmentScanner:
         """Scan all records of the Raft log segment file, and return this scanner, whose attributes then hold the
         results.
         """

@@ -319,7 +319,7 @@ class SegmentOffsetIndex:
         self._last_point_offset = -POINT_BYTES
         self._since_point = 0
 
-    def new_empty_continuation(self) -> "SegmentOffsetIndex":
+    def new_empty_continuation(self) -> SegmentOffsetIndex:
         """Return an empty offset index that continues where this segment index ends. A write collects its entries
         there, unseen by readers, and `merge_newer_offsets` then adds them to this index.
         """
@@ -330,7 +330,7 @@ class SegmentOffsetIndex:
         tail._since_point = self._since_point
         return tail
 
-    def copy(self) -> "SegmentOffsetIndex":
+    def copy(self) -> SegmentOffsetIndex:
         """Return an independent copy of this index."""
         other = self.new_empty_continuation()
         other.cut = self.cut
@@ -378,7 +378,7 @@ class SegmentOffsetIndex:
         self.add(first, term, offset)
         self.last_index += count - 1
 
-    def merge_newer_offsets(self, tail: "SegmentOffsetIndex") -> None:
+    def merge_newer_offsets(self, tail: SegmentOffsetIndex) -> None:
         """Add the file offsets and terms of newly written Raft log entries to this segment's index.
         `tail` is the separate index in which the write has collected them.
         """
@@ -390,10 +390,10 @@ class SegmentOffsetIndex:
         self.terms.extend(tail.terms)
         self.last_index = tail.last_index
         self.last_term = tail.last_term
-        self._last_point_offset = tail._last_point_offset  # noqa: SLF001 - same class
-        self._since_point = tail._since_point  # noqa: SLF001 - same class
+        self._last_point_offset = tail._last_point_offset
+        self._since_point = tail._since_point
 
-    def find_truncation_point(self, stop: int) -> "tuple[SegmentOffsetIndex, int] | None":
+    def find_truncation_point(self, stop: int) -> tuple[SegmentOffsetIndex, int] | None:
         """Find a file offset at which this Raft log segment can be truncated while keeping all entries below the index
         `stop`.
 
@@ -451,7 +451,7 @@ class SegmentOffsetIndex:
         return counts + b"".join(_to_little_endian(values).tobytes() for values in arrays)
 
     @classmethod
-    def decode(cls, body: bytes) -> "SegmentOffsetIndex":
+    def decode(cls, body: bytes) -> SegmentOffsetIndex:
         """Decode the index of Raft log entry offsets and terms from the INDEX record at the end of a closed segment
         file. Raises ValueError if `body` has the wrong length.
         """
@@ -481,7 +481,7 @@ class SegmentOffsetIndex:
 _INDEX_COUNTS_STRUCT = struct.Struct("<QQQQ")
 
 
-def _to_little_endian(values: "array[int]") -> "array[int]":
+def _to_little_endian(values: array[int]) -> array[int]:
     if sys.byteorder == "big":
         values = values[:]
         values.byteswap()

@@ -377,7 +377,7 @@ class RaftLogReader:
                 return None
         try:
             segment, _ = self._find_segment_containing(index)
-        except (CompactedError, UnavailableError):
+        except CompactedError, UnavailableError:
             return None
         with self._lock:
             segment_index, former = segment.index, segment.replaced_file_handle

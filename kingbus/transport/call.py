@@ -92,7 +92,7 @@ async def call_url(
         problem = str(error)
         problem = problem if problem.startswith(url) else f"{url}: {problem}"
         raise PeerUnreachableError(problem, was_sent=was_sent) from None
-    except (HelloRefusedError, PeerUnreachableError):
+    except HelloRefusedError, PeerUnreachableError:
         raise
     except trio.TooSlowError:
         if was_sent:

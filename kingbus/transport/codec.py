@@ -12,7 +12,6 @@ import struct
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import TypeVar
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 from google.protobuf.message import Message as ProtobufMessage
@@ -68,7 +67,6 @@ _FREE_BUFFER_BYTES_MIN = 64 << 10
 _CONCATENATED_BUFFER_BYTES_MAX = 4 << 10
 
 Buffer = bytes | bytearray | memoryview
-P = TypeVar("P", bound=ProtobufMessage)
 
 
 class FrameType(IntEnum):
@@ -245,7 +243,7 @@ def encode_frame(kind: FrameType, message: ProtobufMessage) -> bytes:
     return _FRAME_HEADER_STRUCT.pack(len(body), kind, frame_checksum(kind, body)) + body
 
 
-def parse_body(into: P, body: Buffer) -> P:
+def parse_body[P: ProtobufMessage](into: P, body: Buffer) -> P:
     """Parse the body of a frame from another node into the protobuf message `into`, and return that message. Raises
     FrameError if the body is not valid protobuf.
     """

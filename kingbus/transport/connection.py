@@ -108,7 +108,7 @@ class Connection:
                 return self.tls.send_small(data)
             if isinstance(self._stream, trio.SocketStream):
                 return os.write(self._stream.socket.fileno(), data)
-        except (OSError, TlsError):
+        except OSError, TlsError:
             pass
         return 0
 

@@ -232,7 +232,7 @@ class LaneSender:
     responses. Each class has its own queue and its own connection, which `run` keeps open.
     """
 
-    def __init__(self, peer: "Peer", lane: Lane, link: Link) -> None:
+    def __init__(self, peer: Peer, lane: Lane, link: Link) -> None:
         self._peer = peer
         self._lane = lane
         self._link = link

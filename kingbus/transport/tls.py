@@ -154,7 +154,7 @@ class TlsStream(trio.abc.Stream):
         except ssl.SSLError as error:
             await made._send_alert_and_await_close()
             raise TlsError(explained(error), is_silent=_is_connection_closed_error(error)) from None
-        except (ConnectionResetError, BrokenPipeError):
+        except ConnectionResetError, BrokenPipeError:
             await made.aclose()
             raise TlsError(_HANDSHAKE_CLOSED_TEXT, is_silent=True) from None
         except BaseException:
@@ -229,7 +229,7 @@ class TlsStream(trio.abc.Stream):
         self._is_drained = self.is_empty = False
         try:
             record = self._tls.read(_TLS_RECORD_BYTES_MAX) if self._feed_socket_data_to_openssl() else b""
-        except (BlockingIOError, ssl.SSLWantReadError):
+        except BlockingIOError, ssl.SSLWantReadError:
             return b""
         except ssl.SSLError as error:
             self._try_send_tls_alert()

@@ -180,7 +180,7 @@ def wait_idle(nodes: Sequence[KingbusNode], *, period: float = 0.3) -> None:
     def is_idle() -> bool:
         nonlocal used
         before, used = used, [cpu_seconds([node.pid]) for node in nodes]
-        return bool(max(map(sub, used, before)) < _IDLE_SHARE * period)
+        return bool(max(map(sub, used, before, strict=False)) < _IDLE_SHARE * period)
 
     wait_for(is_idle, what="the nodes to be idle", seconds=SETTLE_SECONDS_MAX, every=period)
 

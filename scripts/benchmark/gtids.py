@@ -125,13 +125,13 @@ def _turn(source: MySQLServer, had: str, directory: Path, product: Product, seri
     shutil.rmtree(directory)
 
 
-def _prompt(node: KingbusNode) -> "pymysql.Connection":
+def _prompt(node: KingbusNode) -> pymysql.Connection:
     return pymysql.connect(
         host=node.host, port=node.listen_port, user=LISTENER_USER, password=LISTENER_PASSWORD, ssl_disabled=True
     )
 
 
-def _wait_for_files(prompt: "pymysql.Connection", source: MySQLServer) -> None:
+def _wait_for_files(prompt: pymysql.Connection, source: MySQLServer) -> None:
     """Until the node has the end of the source's last file: asked for without any set in it."""
     wanted = [(row[0], int(row[1])) for row in source.execute("SHOW BINARY LOGS")]
     wait_for(
@@ -142,7 +142,7 @@ def _wait_for_files(prompt: "pymysql.Connection", source: MySQLServer) -> None:
     )
 
 
-def _files(prompt: "pymysql.Connection") -> list[tuple[str, int]]:
+def _files(prompt: pymysql.Connection) -> list[tuple[str, int]]:
     with prompt.cursor() as cursor:
         cursor.execute("SHOW BINARY LOGS")
         return [(row[0], int(row[1])) for row in cursor.fetchall()]

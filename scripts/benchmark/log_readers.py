@@ -46,7 +46,7 @@ class Answer:
     """How far it came, in a unit of its own."""
     is_whole: bool = True
 
-    def agrees_with(self, whole: "Answer") -> bool:
+    def agrees_with(self, whole: Answer) -> bool:
         """Whether it is that answer, or its beginning."""
         return self.parts == (whole.parts if self.is_whole else whole.parts[: len(self.parts)])
 

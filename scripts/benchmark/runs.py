@@ -8,11 +8,9 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar
 
 from scripts.benchmark.figures import Load, Series
 
-T = TypeVar("T")
 _WORKING_BYTES = 150 << 20
 """By about this much a node grows under load."""
 
@@ -64,7 +62,7 @@ def prepare_to_write(size: int, *, copies: int = 1) -> None:
         memory[:: mmap.PAGESIZE] = bytes(pages)
 
 
-def in_turn(things: Sequence[T], turn: int) -> list[T]:
+def in_turn[T](things: Sequence[T], turn: int) -> list[T]:
     """In alternating order, turn by turn, so that none always comes first."""
     return list(things) if turn % 2 == 0 else list(reversed(things))
 

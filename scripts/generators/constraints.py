@@ -1,6 +1,6 @@
 """Write conf/constraints.txt: the newest versions that pyproject.toml allows.
 
-    scripts/gen constraints
+scripts/gen constraints
 """
 
 import argparse

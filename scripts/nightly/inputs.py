@@ -36,7 +36,7 @@ def read_files(root: Path) -> dict[str, bytes]:
         if path.parent.name != "__pycache__" and name != durations.FILE:
             try:
                 files[name] = path.read_bytes()
-            except (FileNotFoundError, IsADirectoryError):
+            except FileNotFoundError, IsADirectoryError:
                 continue
     return files
 
@@ -64,7 +64,7 @@ class Snapshot:
             return set(self._files)
         try:
             reached = references.reach(part.entries, self._files)
-        except (SyntaxError, ValueError):
+        except SyntaxError, ValueError:
             return set(self._files)
         drills = {_drill_folder(path) for path in reached.modules}
 

@@ -37,7 +37,7 @@ class Search:
     _origins: list[tuple[int, str]] = field(default_factory=list)
     _edges: dict[int, list[tuple[str, int]]] = field(default_factory=dict)
 
-    def run(self, faults: int) -> "Search":
+    def run(self, faults: int) -> Search:
         self._add(model.first_state(self.scenario), -1, "")
         begin = 0
         for remaining in range(faults, -1, -1):

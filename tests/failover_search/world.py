@@ -67,8 +67,8 @@ class Scenario:
     """A starting state, and the faults that may happen from there."""
 
     name: str
-    faults: tuple[Callable[["World"], Iterable["Step"]], ...]
-    invariants: tuple[Callable[["World"], bool], ...] = ()
+    faults: tuple[Callable[[World], Iterable[Step]], ...]
+    invariants: tuple[Callable[[World], bool], ...] = ()
     """What must hold in every state of this scenario, beside the invariants of all scenarios."""
     faults_in_test: int = 2
     faults_in_drill: int = 2
@@ -130,7 +130,7 @@ class Server(NamedTuple):
     """Its GTIDs hide that it has crashed while it was lax, or has been seen with a filter."""
     has_unseen_crash: bool = False
     """It is lax, and its binary log shows a crash that nobody has reported yet."""
-    wakes_as: "Server | None" = None
+    wakes_as: Server | None = None
     """The server after the statement that hangs there."""
 
     @property

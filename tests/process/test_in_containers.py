@@ -118,7 +118,7 @@ def test_scrub_compares_members_whose_admin_urls_lead_nowhere(tmp_path: Path) ->
         for node in nodes:
             node.wait_ready()
 
-        def scrub() -> "subprocess.CompletedProcess[str]":
+        def scrub() -> subprocess.CompletedProcess[str]:
             with inside(hosts[0]):
                 return nodes[0].command("cluster", "scrub")
 

@@ -148,7 +148,7 @@ async def test_each_peer_method_admits_only_authorized_callers(node: KingbusNode
     async def may_use(call: Caller, method: str) -> bool:
         try:
             return (await call(method)).status != 403
-        except (HelloRefusedError, PeerUnreachableError):
+        except HelloRefusedError, PeerUnreachableError:
             return False
 
     for who, (call, wanted) in callers.items():

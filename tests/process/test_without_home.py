@@ -41,7 +41,7 @@ def is_public(path: Path) -> bool:
     return all(each.stat().st_mode & 0o001 for each in path.resolve().parents)
 
 
-def run(home: Path | None, *words: str) -> "subprocess.CompletedProcess[str]":
+def run(home: Path | None, *words: str) -> subprocess.CompletedProcess[str]:
     hidden = {"HOME", "USER", "LOGNAME", "XDG_CONFIG_HOME", "KINGBUS_LOGINS"}
     variables = {name: value for name, value in processes.THIS_TREE.environment().items() if name not in hidden}
     variables["_TYPER_COMPLETE_TEST_DISABLE_SHELL_DETECTION"] = "1"

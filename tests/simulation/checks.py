@@ -37,7 +37,7 @@ DIGEST_EVERY = 4
 class Checks:
     """What was seen so far of a whole cluster."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self.leaders: dict[int, int] = {}
         self.votes: dict[tuple[int, int], int] = {}
@@ -70,11 +70,11 @@ class Checks:
 
     # -- after every step of a node -------------------------------------------------------------
 
-    def note_start(self, host: "Host") -> None:
+    def note_start(self, host: Host) -> None:
         core = host.core
         self._seen[host.id] = (core.term, core.committed, core.committed)
 
-    def check(self, host: "Host") -> None:
+    def check(self, host: Host) -> None:
         """What one node shows: its term and commit never fall, and a term has one leader, which has everything that was
         committed before.
         """
@@ -94,7 +94,7 @@ class Checks:
             self._note_commits(host, noted, committed, leads=leads)
         self._seen[host.id] = (term, committed, committed)
 
-    def note_leads(self, host: "Host") -> None:
+    def note_leads(self, host: Host) -> None:
         """With check-quorum nobody leads for long without hearing from a majority."""
         options = self._world.options
         since = host.ticks - 3 * options.election_tick
@@ -104,13 +104,13 @@ class Checks:
         conf_state = host.core.conf_state
         assert _is_quorum(heard, conf_state), f"{host.id} leads {conf_state} and has heard only from {heard}"
 
-    def _note_campaign(self, host: "Host") -> None:
+    def _note_campaign(self, host: Host) -> None:
         """Only a voter asks for votes, and only when it has applied all changes that it knows."""
         assert host.id in host.core.conf_state.voters + host.core.conf_state.voters_outgoing, (
             f"{host.id} campaigns and is no voter of {host.core.conf_state}"
         )
 
-    def _note_leader(self, host: "Host", term: int) -> None:
+    def _note_leader(self, host: Host, term: int) -> None:
         assert term not in self.leaders, f"two leaders in term {term}: {self.leaders[term]} and {host.id}"
         self.leaders[term] = host.id
         durable = host.log.hard_state
@@ -126,7 +126,7 @@ class Checks:
                     f"committed in term {commit_term}"
                 )
 
-    def _check_progress(self, host: "Host") -> None:
+    def _check_progress(self, host: Host) -> None:
         options, raft = self._world.options, host.core._raft
         for peer, progress in raft.progress.items():
             window = progress.inflights
@@ -136,14 +136,14 @@ class Checks:
                 before_last = window.bytes - window._window[-1][1]
                 assert before_last < options.max_inflight_bytes, f"{window.bytes} bytes in flight"
 
-    def note_proposed(self, host: "Host", size: int) -> None:
+    def note_proposed(self, host: Host, size: int) -> None:
         """No more is uncommitted than the limit allows."""
         limit, raft = self._world.options.max_uncommitted_entries_size, host.core._raft
         assert raft.uncommitted_size <= max(limit, size), (
             f"{raft.uncommitted_size} bytes are uncommitted, at most {limit} may be"
         )
 
-    def note_change_proposed(self, host: "Host") -> None:
+    def note_change_proposed(self, host: Host) -> None:
         """Of the membership changes in a leader's log one may be uncommitted."""
         log = host.core._raft.log
         found = [
@@ -154,7 +154,7 @@ class Checks:
         ]
         assert len(found) <= 1, f"uncommitted changes at {found} in the log of {host.id}"
 
-    def _note_commits(self, host: "Host", noted: int, committed: int, *, leads: bool) -> None:
+    def _note_commits(self, host: Host, noted: int, committed: int, *, leads: bool) -> None:
         raft = host.core._raft
         log = raft.log
         for index in range(max(noted + 1, log.first_index()), committed + 1):
@@ -185,7 +185,7 @@ class Checks:
 
     # -- what leaves a node ---------------------------------------------------------------------
 
-    def note_promise(self, host: "Host", message: Message) -> None:
+    def note_promise(self, host: Host, message: Message) -> None:
         """Votes and acknowledgements leave only after what they promise is on disk."""
         if message.type not in _PROMISES or message.reject or not message.term:
             return
@@ -202,7 +202,7 @@ class Checks:
                 f"{host.id} acknowledges {message.index}, durable is {host.log.last_index()}"
             )
 
-    def note_sent(self, host: "Host", message: Message) -> bool:
+    def note_sent(self, host: Host, message: Message) -> bool:
         """Promises, campaigns, receivers and sizes; False when it is not to be sent.
 
         A message may have been on its way when its receiver was removed: then the host drops it.
@@ -224,7 +224,7 @@ class Checks:
 
     # -- disks and entries ----------------------------------------------------------------------
 
-    def note_written(self, host: "Host", write: RaftLogWriteRequest) -> None:
+    def note_written(self, host: Host, write: RaftLogWriteRequest) -> None:
         """Equal index and term mean an equal entry after an equal one."""
         log = host.log
         first = log.first_index()
@@ -245,7 +245,7 @@ class Checks:
                 assert known == value, f"{host.id} has another {entry.index} of {entry.term}"
                 before = entry.term
 
-    def note_applied(self, host: "Host", entry: Entry) -> None:
+    def note_applied(self, host: Host, entry: Entry) -> None:
         """Only committed and durable entries are applied, the same ones on every node."""
         assert host.log.has(entry.index, entry.term), f"{host.id} applies what is not durable"
         known = self.applied.setdefault(entry.index, entry)
@@ -262,7 +262,7 @@ class Checks:
             known = self.sessions.setdefault(session.term, session.member_id)
             assert known == session.member_id, f"two receivers in term {session.term}"
 
-    def note_configuration(self, host: "Host", index: int, conf_state: ConfState) -> None:
+    def note_configuration(self, host: Host, index: int, conf_state: ConfState) -> None:
         """Each index has one configuration, and quorums of consecutive ones overlap."""
         if index <= self._world.options.voters:
             return  # active from the start, whatever has been applied of them
@@ -291,7 +291,7 @@ class Checks:
 
     # -- the relay ------------------------------------------------------------------------------
 
-    def note_state(self, host: "Host") -> None:
+    def note_state(self, host: Host) -> None:
         """States of equal index are equal, and hold a beginning of the source's history."""
         state = host.relay.state
         assert state.index == host.applied
@@ -309,13 +309,13 @@ class Checks:
         if state.index % DIGEST_EVERY == 1 and host.should_serve_replicas:
             self.check_held(host)
 
-    def _note_digest(self, host: "Host") -> None:
+    def _note_digest(self, host: Host) -> None:
         state = host.relay.state
         digest = state.digest()
         known = self.digests.setdefault(state.index, digest)
         assert known == digest, f"{host.id} has another relay state at {state.index}"
 
-    def check_held(self, host: "Host") -> None:
+    def check_held(self, host: Host) -> None:
         """The executed set is what is held and what was purged."""
         state = host.relay.state
         held = GtidSet()
@@ -333,14 +333,14 @@ class Checks:
         )
         assert state.purged == self._world.source.history.set_of(state.purged.count())
 
-    def note_installed(self, host: "Host") -> None:
+    def note_installed(self, host: Host) -> None:
         """A snapshot is something that was committed."""
         index = host.applied
         assert index in self.committed, f"{host.id} installs {index}, which is not committed"
         term = host.log.term(index)
         assert self.committed[index][0] == term
 
-    def note_ready(self, host: "Host") -> None:
+    def note_ready(self, host: Host) -> None:
         """A leader has everything that was promised in earlier terms."""
         term, count = host.core.term, host.relay.state.executed.count()
         for commit_term, promised in self.promised.items():
@@ -352,7 +352,7 @@ class Checks:
     def _promise(self, count: int, commit_term: int) -> None:
         self.promised[commit_term] = max(count, self.promised.get(commit_term, 0))
 
-    def note_acknowledged(self, host: "Host", index: int) -> None:
+    def note_acknowledged(self, host: Host, index: int) -> None:
         """What the source is told is safe is on a majority of disks."""
         term, commit_term = self.committed[index]
         self.check_safe(index, term, host.core.conf_state)

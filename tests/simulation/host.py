@@ -60,7 +60,7 @@ class Crashed(Exception):  # noqa: N818 - it is what happens, not what is wrong
 class Host:
     """See the module."""
 
-    def __init__(self, world: "World", node: int, initial: Cluster) -> None:
+    def __init__(self, world: World, node: int, initial: Cluster) -> None:
         self.world = world
         self.id = node
         self.initial = initial

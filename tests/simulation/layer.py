@@ -40,7 +40,7 @@ class Layer:
     draw: Callable[[int], DrawnOptions]
     simulate: Callable[..., Outcome]
     """Runs a seed, for how long, and without what; SimulationError."""
-    shorten: "Callable[[SimulationError, Again], SimulationError]"
+    shorten: Callable[[SimulationError, Again], SimulationError]
     """Finds a shorter run that fails like this one; this one when there is none."""
 
 

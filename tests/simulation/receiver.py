@@ -39,7 +39,7 @@ FAST_PATH_SHARE = 0.7
 class Receiver:
     """One node's receiver."""
 
-    def __init__(self, host: "Host") -> None:
+    def __init__(self, host: Host) -> None:
         self._host = host
         self._world = host.world
         self._new_epoch = self._ask_by_gtid = False

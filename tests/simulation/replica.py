@@ -44,7 +44,7 @@ class Place:
 class _Dump:
     """One dump on its way."""
 
-    host: "Host"
+    host: Host
     relay: RelayStateMachine
     """The node's when it began: another after a restart, and after a snapshot was installed."""
     session: DumpSession
@@ -56,7 +56,7 @@ class _Dump:
 class Replica:
     """See the module."""
 
-    world: "World"
+    world: World
     number: int
     rng: random.Random
     place: Place = field(default_factory=Place)

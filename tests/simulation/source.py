@@ -180,7 +180,7 @@ class Source:
             clock=0,
         )
 
-    def connect(self, point: ResumePoint) -> "Connection":
+    def connect(self, point: ResumePoint) -> Connection:
         """A dump as the resume point asks for it; it ends the one that is under way."""
         assert not self.lost, "a source that was put back is pulled from"
         if self.connection is not None:

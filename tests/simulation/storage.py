@@ -45,7 +45,7 @@ class SnapshotData:
         return pickle.dumps(self)
 
     @classmethod
-    def decode(cls, data: bytes) -> "SnapshotData":
+    def decode(cls, data: bytes) -> SnapshotData:
         found = pickle.loads(data)
         assert isinstance(found, cls)
         return found

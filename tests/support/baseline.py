@@ -25,7 +25,7 @@ class Baseline:
         look = ["git", "-C", str(REPOSITORY), "cat-file", "-e", _COMMIT]
         self.is_available = subprocess.call(look, stderr=subprocess.DEVNULL) == 0
 
-    def run(self, *words: str, environment: Mapping[str, str], seconds: float) -> "subprocess.CompletedProcess[str]":
+    def run(self, *words: str, environment: Mapping[str, str], seconds: float) -> subprocess.CompletedProcess[str]:
         tree = self._program.tree
         if not tree.exists():
             tree.mkdir(parents=True)
@@ -43,7 +43,7 @@ class Baseline:
 
 
 def judge_refusal(
-    refusal: str, done: "subprocess.CompletedProcess[str]", is_right: Callable[[], bool], *, has_full_metadata: bool
+    refusal: str, done: subprocess.CompletedProcess[str], is_right: Callable[[], bool], *, has_full_metadata: bool
 ) -> str:
     """Classify today's refusal by what 0.4.0 has `done` on the same scene."""
     has_run = done.returncode in {0, 1} and "Traceback" not in done.stderr

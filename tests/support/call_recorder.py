@@ -58,7 +58,7 @@ class _Recorder:
 
 
 def install(directory: Path) -> None:
-    """Call it before any thread starts: Python 3.11 cannot profile a thread from outside."""
+    """Call it before any thread starts, because only later threads are profiled."""
     recorder = _Recorder(directory)
     threading.setprofile(recorder.note)
     start_bare_thread = _thread.start_new_thread

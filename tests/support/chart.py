@@ -17,7 +17,7 @@ Objects = dict[tuple[str, str], Any]
 """Objects of Kubernetes by their kind and name."""
 
 
-def helm(*words: str, values: Mapping[str, object]) -> "subprocess.CompletedProcess[str]":
+def helm(*words: str, values: Mapping[str, object]) -> subprocess.CompletedProcess[str]:
     """Run a command of Helm with these values, in addition to those that are needed."""
     command = [installations.helm(), *words, "--kubeconfig=/dev/null", "--values=-"]
     return subprocess.run(command, input=json.dumps({**NEEDED, **values}), capture_output=True, text=True, timeout=120)

@@ -310,19 +310,19 @@ class KingbusNode:
         """One sample without labels; 0 if it is not there."""
         return self.metrics().get(name, 0.0)
 
-    def command(self, *words: str, seconds: float = 60.0) -> "subprocess.CompletedProcess[str]":
+    def command(self, *words: str, seconds: float = 60.0) -> subprocess.CompletedProcess[str]:
         """Run the `kingbus` command against this node's admin API."""
         return run_kingbus(*words, environment={"KINGBUS_ADMIN": self.admin_url}, seconds=seconds)
 
 
 def run_kingbus(
     *words: str, environment: Mapping[str, str] | None = None, seconds: float = 60.0
-) -> "subprocess.CompletedProcess[str]":
+) -> subprocess.CompletedProcess[str]:
     """Run the `kingbus` command to its end."""
     return processes.run_kingbus(words, environment=environment or {}, seconds=seconds)
 
 
-def use_https(cluster: "KingbusCluster", monkeypatch: "pytest.MonkeyPatch") -> ssl.SSLContext:
+def use_https(cluster: KingbusCluster, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLContext:
     """Give the nodes https admin URLs, before they start. Returns the harness's own context.
 
     It verifies nothing, because it must reach the nodes before their authority exists.

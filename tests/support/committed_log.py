@@ -13,7 +13,6 @@ import sys
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import asdict, replace
-from typing import TypeVar, TypeVarTuple
 
 from kingbus.config.loading import load
 from kingbus.node.machine import CommittedEntryBatch
@@ -34,8 +33,6 @@ from tests.support.servers import MySQLServer
 from tests.support.transaction_entries import Cut, Order
 
 _WRITE_BYTES = 4 << 20
-_T = TypeVar("_T")
-_Ts = TypeVarTuple("_Ts")
 
 
 def store_as_committed(cluster: KingbusCluster, source: MySQLServer, *, in_place: bool = False) -> int:
@@ -177,7 +174,7 @@ def _commit(log: RaftLogStore, entries: Sequence[Entry], known: HardState, index
     log.publish(write)
 
 
-async def _no_threads(function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
+async def _no_threads[*Ts, T](function: Callable[[*Ts], T], *args: *Ts) -> T:
     raise AssertionError(f"nobody reads meanwhile: {function} {args}")
 
 

@@ -36,7 +36,7 @@ def pidfd_open(pid: int) -> int:
 class ForkedProcess:
     """A forked process, with the part of `subprocess.Popen` that the tests use."""
 
-    def __init__(self, pid: int, args: Sequence[str], server: "ForkServer") -> None:
+    def __init__(self, pid: int, args: Sequence[str], server: ForkServer) -> None:
         self.pid = pid
         self.args = list(args)
         self.returncode: int | None = None
@@ -127,7 +127,7 @@ class ForkServer:
         return int(answer)
 
 
-def _end(control: socket.socket, process: "subprocess.Popen[bytes]") -> None:
+def _end(control: socket.socket, process: subprocess.Popen[bytes]) -> None:
     control.close()
     process.wait()
 

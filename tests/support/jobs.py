@@ -7,16 +7,14 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from multiprocessing.sharedctypes import Synchronized
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.support import processes
-
-T = TypeVar("T")
 
 _perform: Callable[[int], Any] | None = None
 
 
-def side_by_side(
+def side_by_side[T](
     begin: Callable[[Path], Callable[[int], T]], seeds: Sequence[int], jobs: int, directory: Path
 ) -> Iterator[tuple[int, T]]:
     """The outcomes as they come.
@@ -40,7 +38,7 @@ def side_by_side(
 
 
 def _begin_job(
-    begin: Callable[[Path], Callable[[int], Any]], begun: "Synchronized[int]", jobs: int, directory: Path
+    begin: Callable[[Path], Callable[[int], Any]], begun: Synchronized[int], jobs: int, directory: Path
 ) -> None:
     global _perform  # noqa: PLW0603
     with begun.get_lock():

@@ -21,7 +21,7 @@ class Kubectl:
         login = [f"--server={server}", f"--token={token}", "--insecure-skip-tls-verify"]
         self._command = [installations.of_containers("kubectl"), "--kubeconfig=/dev/null", *login]
 
-    def __call__(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def __call__(self, *words: str) -> subprocess.CompletedProcess[str]:
         command = [*self._command, *words]
         return subprocess.run(command, capture_output=True, text=True, timeout=60, cwd=installations.REPOSITORY)
 

@@ -147,7 +147,7 @@ def fetch_binlogs(
 
 def mariadb_binlog(
     *options: str, port: int, user: str = REPLICATION_USER, password: str = REPLICATION_PASSWORD, seconds: float = 120.0
-) -> "subprocess.CompletedProcess[Any]":
+) -> subprocess.CompletedProcess[Any]:
     """Run MariaDB's own `mariadb-binlog` against a server."""
     command = [
         *installations.mariadb_tool("mariadb-binlog"),

@@ -41,7 +41,7 @@ class MemoryStore:
         self.objects[key] = data
         self.order.append(key)
 
-    def start_upload(self, key: str) -> "MemoryUpload":
+    def start_upload(self, key: str) -> MemoryUpload:
         self._call()
         return MemoryUpload(self, key)
 

@@ -12,7 +12,7 @@ class Kind:
 
     types: tuple[str, ...]
     value: Callable[[int], str]
-    doubts: tuple["Kind", ...] = ()
+    doubts: tuple[Kind, ...] = ()
     """What it may be narrowed or converted to."""
 
 
@@ -75,14 +75,14 @@ class Definition:
     columns: tuple[Column, ...]
 
     @classmethod
-    def of(cls, name: str, kinds: dict[str, Kind]) -> "Definition":
+    def of(cls, name: str, kinds: dict[str, Kind]) -> Definition:
         return cls(name, tuple(Column(each, each, kind) for each, kind in kinds.items()))
 
-    def plus(self, column: Column) -> "Definition":
+    def plus(self, column: Column) -> Definition:
         """With this column, in place of the one of the same origin."""
         return replace(self, columns=(*self.minus(column).columns, column))
 
-    def minus(self, column: Column) -> "Definition":
+    def minus(self, column: Column) -> Definition:
         kept = tuple(each for each in self.columns if each.origin != column.origin)
         return replace(self, columns=kept)
 

@@ -175,7 +175,7 @@ class Operator:
         wait_for(is_exported, what=sample, every=0.5, tolerate=(httpx.HTTPError,))
         _fires(alert, samples, self.node.directory / "alert.json")
 
-    def types(self, command: str, *, seconds: float = 120.0) -> "subprocess.CompletedProcess[str]":
+    def types(self, command: str, *, seconds: float = 120.0) -> subprocess.CompletedProcess[str]:
         """Run a line in the shell, whatever comes of it. There is no terminal."""
         path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         return subprocess.run(

@@ -163,7 +163,7 @@ def run_kingbus(
     seconds: float,
     program: Program = THIS_TREE,
     cwd: Path | None = None,
-) -> "subprocess.CompletedProcess[str]":
+) -> subprocess.CompletedProcess[str]:
     """Run the `kingbus` command of this repository, or of another tree, to its end."""
     variables = {**program.environment(), **environment}
     if _fork_server is None or program != THIS_TREE:

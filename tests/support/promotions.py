@@ -124,7 +124,7 @@ class Estate:
         admin = self.cluster.running[0].admin_url
         return {"KINGBUS_ADMIN": admin, "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD}
 
-    def promote(self, new: MySQLServer, *more: str, user: str = PROMOTER) -> "subprocess.CompletedProcess[str]":
+    def promote(self, new: MySQLServer, *more: str, user: str = PROMOTER) -> subprocess.CompletedProcess[str]:
         words = self.words(new, *more, user=user)
         return run_kingbus(*words, environment=self.environment(), seconds=200)
 
@@ -161,7 +161,7 @@ class Estate:
         except pymysql.err.OperationalError:
             return False
 
-    def _commit(self, connection: "pymysql.Connection") -> bool:
+    def _commit(self, connection: pymysql.Connection) -> bool:
         number = next(self._numbers)
         try:
             connection.cursor().execute(_INSERT, (number,))

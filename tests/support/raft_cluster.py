@@ -115,7 +115,7 @@ class Cluster:
         try:
             # A copy: nodes in different processes do not share objects.
             host.core.step(replace(message, entries=list(message.entries)))
-        except (StepPeerNotFoundError, ProposalDroppedError):
+        except StepPeerNotFoundError, ProposalDroppedError:
             return
         self.handle_readys(host)
 
@@ -288,7 +288,7 @@ class Cluster:
             try:
                 left = a.disk.entries(index, index + 1)
                 right = b.disk.entries(index, index + 1)
-            except (CompactedError, UnavailableError):
+            except CompactedError, UnavailableError:
                 return
             same = left[0].term == right[0].term
             assert same or not agreed, f"logs of {a.id} and {b.id} part below {index}"

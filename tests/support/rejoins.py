@@ -67,7 +67,7 @@ class Pair(Estate):
         if not self.replicas:
             super()._add_replica()
 
-    def run(self, *words: str, user: str = REJOINER) -> "subprocess.CompletedProcess[str]":
+    def run(self, *words: str, user: str = REJOINER) -> subprocess.CompletedProcess[str]:
         """A command of `kingbus source`."""
         environment = self.environment()
         return run_kingbus("source", *words, "--as", user, environment=environment, seconds=120)
@@ -78,7 +78,7 @@ class Pair(Estate):
         words = ["rejoin", address(old), "--save-to", str(self.saved), *more]
         return words + listener * self.names_listener
 
-    def rejoin(self, old: MySQLServer, *more: str, user: str = REJOINER) -> "subprocess.CompletedProcess[str]":
+    def rejoin(self, old: MySQLServer, *more: str, user: str = REJOINER) -> subprocess.CompletedProcess[str]:
         return self.run(*self.rejoining(old, *more), user=user)
 
     def stray(self, *statements: str) -> MySQLServer:

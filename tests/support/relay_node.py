@@ -55,7 +55,7 @@ class MemoryDatabase:
         self.deferred: list[StateDatabaseWrite] = []
         """What a crash of the process loses."""
 
-    def _of(self, channel: int) -> "MemoryDatabase":
+    def _of(self, channel: int) -> MemoryDatabase:
         return self.others.setdefault(channel, MemoryDatabase()) if channel else self
 
     def buffer_batch_row(self, channel: int, index: int, term: int, row: BatchRow) -> None:
@@ -210,7 +210,7 @@ class RelayNode:
 
     channel = 0
 
-    def __init__(self, *, in_memory: int = 0, database: "MemoryDatabase | StateStore | None" = None) -> None:
+    def __init__(self, *, in_memory: int = 0, database: MemoryDatabase | StateStore | None = None) -> None:
         self.database = database or MemoryDatabase()
         self.log = MemoryLog(in_memory)
         self.restart()
@@ -267,7 +267,7 @@ class RelayNode:
                 self.batch(file, packets[at : at + size])
 
     @contextlib.asynccontextmanager
-    async def dumping(self, request: DumpRequest, **options: Any) -> AsyncIterator["Replica"]:
+    async def dumping(self, request: DumpRequest, **options: Any) -> AsyncIterator[Replica]:
         """A dump that runs while the body does, from when it waits for the first time."""
         replica = Replica(request)
         async with trio.open_nursery() as nursery:
@@ -277,7 +277,7 @@ class RelayNode:
             nursery.cancel_scope.cancel()
         replica.check()
 
-    async def dump(self, request: DumpRequest, **options: Any) -> "Replica":
+    async def dump(self, request: DumpRequest, **options: Any) -> Replica:
         """A dump that ends by itself."""
         replica = Replica(request)
         await replica.attach(self, **options)

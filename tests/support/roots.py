@@ -64,7 +64,7 @@ class Root:
         assert done.returncode == 0, f"{script}\n{done.stdout[-2000:]}\n{done.stderr[-4000:]}"
         return done.stdout
 
-    def start(self, command: Sequence[str], *, log: Path, network: int = 0, before: str = "") -> "Inside":
+    def start(self, command: Sequence[str], *, log: Path, network: int = 0, before: str = "") -> Inside:
         """Start a process that has no neighbours, with the network of another process or one of its own. `before` is
         done first.
         """
@@ -97,7 +97,7 @@ class Inside:
         (child,) = Path(f"/proc/{own}/task/{own}/children").read_text().split()
         return int(child)
 
-    def run(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def run(self, *words: str) -> subprocess.CompletedProcess[str]:
         """A command beside it."""
         enter = ["nsenter", f"--target={self.pid}", "--mount", "--net", "--pid", "--root", "--wd"]
         return subprocess.run([*enter, *words], capture_output=True, text=True, timeout=60)

@@ -6,17 +6,14 @@ import subprocess
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
-from typing import TypeVar
 
 from tests.support import installations
 from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, MYSQL_57, REPOSITORY
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
 
-_T = TypeVar("_T")
 
-
-def seed(server: MySQLServer, *words: str, environment: Mapping[str, str]) -> "subprocess.CompletedProcess[str]":
+def seed(server: MySQLServer, *words: str, environment: Mapping[str, str]) -> subprocess.CompletedProcess[str]:
     """`words` follow the address. A server without CLONE gets a real copy command for COMMAND, or for no `--with`."""
     if copying := {MARIADB: backing_up, MYSQL_57: _dumping}.get(server.installation.name):
         words = words if "--with" in words else (*words, "--with", "COMMAND")
@@ -25,7 +22,7 @@ def seed(server: MySQLServer, *words: str, environment: Mapping[str, str]) -> "s
     return supervised(server, lambda: run_kingbus(*command, environment=environment, seconds=300))
 
 
-def supervised(server: MySQLServer, work: Callable[[], _T]) -> _T:
+def supervised[T](server: MySQLServer, work: Callable[[], T]) -> T:
     """Meanwhile, start the server after a clone, and stop or start it when the script asks."""
     with ThreadPoolExecutor(1) as thread:
         done = thread.submit(work)

@@ -187,7 +187,7 @@ class MySQLServer:
     def __exit__(self, *_: object) -> None:
         self.kill9()
 
-    def connect(self, **options: Any) -> "pymysql.Connection[Any]":
+    def connect(self, **options: Any) -> pymysql.Connection[Any]:
         """A new connection of the administrator; the caller closes it."""
         given: dict[str, Any] = {
             "host": self.host,
@@ -220,7 +220,7 @@ class MySQLServer:
         try:
             with self._connection.cursor(kind) as cursor:
                 yield cursor
-        except (pymysql.err.OperationalError, pymysql.err.InterfaceError):
+        except pymysql.err.OperationalError, pymysql.err.InterfaceError:
             self._disconnect()
             raise
 
@@ -595,7 +595,7 @@ def _build_template(installation: Installation, template: Path) -> None:
     shutil.rmtree(work)
 
 
-def _users_are_there(port: int, process: "subprocess.Popen[bytes]", log: Path) -> bool:
+def _users_are_there(port: int, process: subprocess.Popen[bytes], log: Path) -> bool:
     assert process.poll() is None, f"mysqld ended\n{processes.tail(log)}"
     pymysql.connect(
         host="127.0.0.1", port=port, user=REPLICATION_USER, password=REPLICATION_PASSWORD, ssl_disabled=True
@@ -632,7 +632,7 @@ def mysqlbinlog(
     password: str = REPLICATION_PASSWORD,
     seconds: float = 120.0,
     check: bool = True,
-) -> "subprocess.CompletedProcess[bytes]":
+) -> subprocess.CompletedProcess[bytes]:
     """Run MySQL's own `mysqlbinlog`; with a port it reads from that server."""
     command = [*installations.tool("mysqlbinlog")]
     if port is not None:

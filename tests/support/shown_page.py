@@ -33,7 +33,7 @@ NO_PAST: Facts = {
 
 
 class _Answers(BaseHTTPRequestHandler):
-    server: "Teller"
+    server: Teller
 
     def do_GET(self) -> None:
         if self.path == "/live":

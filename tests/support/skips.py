@@ -28,7 +28,7 @@ def require_success(*command: str, reason: str) -> None:
     """Skip the test unless a command works here. Even root lacks many rights in a container."""
     try:
         subprocess.run(command, check=True, capture_output=True, timeout=60)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         lacks(reason)
 
 

@@ -14,7 +14,7 @@ from tests.support.waiting import slowdown
 
 def run_on_terminal(
     words: Sequence[str], environment: Mapping[str, str], *, answers: Mapping[str, str], piped: str | None = None
-) -> "subprocess.CompletedProcess[str]":
+) -> subprocess.CompletedProcess[str]:
     """Type each of `answers` once its question is shown. The result's `stderr` is all that the terminal has shown.
 
     Standard output goes to a file. With `piped`, standard input is a pipe that carries this text.

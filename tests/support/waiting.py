@@ -3,9 +3,6 @@
 import os
 import time
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _PAUSE_SECONDS = 0.05
 _pause_seconds_max = _PAUSE_SECONDS
@@ -33,7 +30,7 @@ class DeadlineError(AssertionError):
     """What was waited for did not come in time."""
 
 
-def wait_for(
+def wait_for[T](
     condition: Callable[[], T],
     *,
     what: str,

@@ -149,7 +149,7 @@ class Writer(WritingThread):
                             "INSERT INTO shop.orders (item, amount, writer) VALUES (%s, %s, %s)",
                             (f"item {number}", number, self._number),
                         )
-                except (pymysql.err.OperationalError, pymysql.err.InterfaceError, OSError):
+                except pymysql.err.OperationalError, pymysql.err.InterfaceError, OSError:
                     if connection is not None:
                         with contextlib.suppress(pymysql.err.Error, OSError):
                             connection.close()

@@ -113,7 +113,7 @@ class _BearerToken(httpx.Auth):
     def __init__(self, token: Secret) -> None:
         self._token = token
 
-    def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response, None]:
+    def auth_flow(self, request: httpx.Request) -> Generator[httpx.Request, httpx.Response]:
         headers = request.headers.raw
 
         def sign(token: Secret) -> httpx.Request:
@@ -222,7 +222,7 @@ class AdminClient(RouteMethods):
         """Parse a JSON object. Raises AdminApiError if the text is anything else."""
         try:
             found = json.loads(text)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             found = None
         if not isinstance(found, dict):
             raise self._not_kingbus_reply_error(status)

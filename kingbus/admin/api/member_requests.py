@@ -3,7 +3,7 @@
 import zlib
 from base64 import b64decode, b64encode
 from collections.abc import Awaitable
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from google.protobuf.message import DecodeError, Message
 
@@ -11,8 +11,6 @@ from kingbus.admin.api.errors import BadRequestError
 
 PLAIN_BYTES_MAX: Final = 512 << 10
 MESSAGE_BYTES_MAX: Final = 16 << 20
-
-P = TypeVar("P", bound=Message)
 
 
 class Forward(Protocol):
@@ -35,7 +33,7 @@ def packed(message: Message) -> dict[str, str]:
     return {"compressed": b64encode(zlib.compress(data, 1)).decode()}
 
 
-def unpacked(body: object, message: P) -> P:
+def unpacked[P: Message](body: object, message: P) -> P:
     """Decode the base64, and possibly compressed, protobuf in another node's JSON request body into `message`, and
     return `message`. Raises BadRequestError if the body is malformed.
     """
@@ -48,6 +46,6 @@ def unpacked(body: object, message: P) -> P:
         else:
             data = b64decode(body["message"], validate=True)
         message.ParseFromString(data)
-    except (KeyError, ValueError, TypeError, DecodeError, zlib.error):
+    except KeyError, ValueError, TypeError, DecodeError, zlib.error:
         raise BadRequestError("the request body is not a valid base64-encoded protobuf message") from None
     return message

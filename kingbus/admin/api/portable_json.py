@@ -44,7 +44,7 @@ def read_stored(text: str) -> Any:
     """
     try:
         return portable(json.loads(text))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
 
 

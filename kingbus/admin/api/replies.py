@@ -5,13 +5,12 @@ hexadecimal text, unknown values are null, lists are never null, GTID sets are o
 UTC.
 """
 
-from typing import Any, Generic, Literal, TypeAlias, TypeVar
+from typing import Any, Literal, TypeAlias
 
 from pydantic import BaseModel, ConfigDict, Field
 
 from kingbus.state.accounts import ANY_HOST
 
-T = TypeVar("T")
 CandidateVerdict: TypeAlias = Literal["source", "ready", "behind", "unchecked", "unfit", "unreachable"]
 
 
@@ -1280,7 +1279,7 @@ class ClientCertificateData(BaseModel):
     revoked: str | None
 
 
-class Reply(BaseModel, Generic[T]):
+class Reply[T](BaseModel):
     """The JSON body of every successful admin API reply: the message `success`, and the result in `data`."""
 
     model_config = ConfigDict(defer_build=True)

@@ -8,5 +8,5 @@ def measure_clock_difference(date: str | None) -> float | None:
     """Return the seconds by which the sender of a reply that has just come is ahead of this machine, or None."""
     try:
         return parsedate_to_datetime(date or "").timestamp() - time.time()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None

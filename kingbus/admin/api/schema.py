@@ -178,12 +178,12 @@ class AddMember(Body):
     key_id: Annotated[str, Field(pattern=r"^[0-9a-f]{0,64}$")] = ""
 
     @model_validator(mode="after")
-    def _reachable(self) -> "AddMember":
+    def _reachable(self) -> AddMember:
         if MemberUrl.parse(self.peer_url, wildcard=True).address.is_wildcard and not self.dial_back:
             raise ValueError("peer_url must be an address that others can reach, not a wildcard")
         return self
 
-    def seen_from(self, client_host: str | None) -> "AddMember":
+    def seen_from(self, client_host: str | None) -> AddMember:
         """Return this request with a wildcard host in `peer_url`, such as 0.0.0.0, replaced by the client's IP address.
         Raises ValueError if that address is unknown.
         """
@@ -227,7 +227,7 @@ class ReplaceMember(Body):
     learner: bool = False
 
     @model_validator(mode="after")
-    def _together(self) -> "ReplaceMember":
+    def _together(self) -> ReplaceMember:
         if self.admin_url is not None and self.peer_url is None:
             raise ValueError("admin_url can only be given together with peer_url")
         if self.new_name is not None and (self.id is not None or self.learner):
@@ -274,7 +274,7 @@ class SourceTls(Body):
     key: str = ""
 
     @model_validator(mode="after")
-    def _together(self) -> "SourceTls":
+    def _together(self) -> SourceTls:
         if bool(self.cert) != bool(self.key):
             raise ValueError("cert and key go together: give both files, or neither")
         if self.mode.startswith("verify") and not self.ca:

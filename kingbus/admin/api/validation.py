@@ -1,16 +1,14 @@
 """Parses the bodies of requests into models, and describes errors in a sentence."""
 
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import BaseModel, ValidationError
 
 from kingbus.admin.api.errors import BadRequestError
 from kingbus.inputs.reasons import describe_invalid_value
 
-M = TypeVar("M", bound=BaseModel)
 
-
-def validated(model: type[M], body: object) -> M:
+def validated[M: BaseModel](model: type[M], body: object) -> M:
     """Parse a request body into `model`. Raises BadRequestError, whose message quotes no values."""
     try:
         return model.model_validate({} if body is None else body)

@@ -34,7 +34,7 @@ class Channel(Protocol):
     @property
     def properties(self) -> ClientVisibleProperties: ...
     @property
-    def archive(self) -> "Archiver | None":
+    def archive(self) -> Archiver | None:
         """The archiver that copies the channel's closed binlog files to a store outside the cluster, if any."""
 
     def list_binlog_events(

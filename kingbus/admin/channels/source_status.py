@@ -154,9 +154,8 @@ class SourceStatus:
         return found
 
     async def _compare_candidates_on_leader(self, body: dict[str, Any]) -> list[dict[str, Any]]:
-        found: list[dict[str, Any]]
         try:
-            found = await self._forward("GET", CANDIDATES_PATH, body)
+            found: list[dict[str, Any]] = await self._forward("GET", CANDIDATES_PATH, body)
         except ForwardedError as error:
             if status_of(error) != 400 or "accept_loss" not in body:
                 raise

@@ -332,7 +332,7 @@ def redact_request_body(body: bytes, users: Collection[str] = ()) -> str:
         found = json.loads(body) if body.strip() else None
         text = json.dumps(_redact_value(portable(found), users), ensure_ascii=True)
     # Log no details for a body that cannot be parsed; such a request is refused anyway.
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return ""
     if found is None or found == {}:
         return ""

@@ -25,7 +25,7 @@ import inspect
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import cache
-from typing import Annotated, Any, Final, TypeVar
+from typing import Annotated, Any, Final
 
 from pydantic import BaseModel
 
@@ -37,8 +37,6 @@ from kingbus.state.relay_state import RelayState
 WRITE_ROUTE_ERROR_STATUSES: Final = (400, 404, 409, 503)
 """The HTTP statuses with which a route that changes something may fail."""
 _OPERATION_ATTRIBUTE_NAME: Final = "operation"
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -132,7 +130,7 @@ class AdminOperation:
     openapi_tag: str = ""
     """The route's group in `/openapi.json`. The default is the `TAG` of the method's class."""
 
-    def __call__(self, method: F) -> F:
+    def __call__[F: Callable[..., Any]](self, method: F) -> F:
         """Attach this description of an admin operation to the decorated method, which is otherwise unchanged."""
         setattr(method, _OPERATION_ATTRIBUTE_NAME, self)
         return method

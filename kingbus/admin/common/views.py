@@ -112,7 +112,7 @@ def describe_members(cluster: Cluster, state: RelayState) -> list[replies.Member
 
 
 def describe_members_with_status(
-    cluster: Cluster, state: RelayState, status: "NodeStatus"
+    cluster: Cluster, state: RelayState, status: NodeStatus
 ) -> list[replies.ClusterMemberData]:
     """Build the admin API's list of cluster nodes, including whether each is up and whether it is the Raft leader."""
     leader = schema.member_id_text(status.leader_id)
@@ -169,7 +169,7 @@ def describe_problems(raised: Iterable[Problem], member: str = "") -> list[repli
 
 
 def describe_receiver_status(
-    state: RelayState, receiver: "ReceiverStatus", identity: "ClusterServerIdentity", *, with_sets: bool
+    state: RelayState, receiver: ReceiverStatus, identity: ClusterServerIdentity, *, with_sets: bool
 ) -> replies.SyncerStatusData:
     """Build the admin API's status of replication from the source server. `receiver` is the status of the replication
     task, which runs only on the Raft leader.
@@ -295,7 +295,7 @@ reply of 1 MiB.
 
 
 def describe_failover_candidate(
-    found: "PromotionAssessment", *, stored: Sequence[str], following: str
+    found: PromotionAssessment, *, stored: Sequence[str], following: str
 ) -> replies.CandidateData:
     """Build the admin API's assessment of a database server as a failover target.
 
@@ -324,14 +324,14 @@ def describe_failover_candidate(
     )
 
 
-def describe_connected_replicas(attached: "Iterable[ReplicaStatus]") -> list[replies.ReplicaData]:
+def describe_connected_replicas(attached: Iterable[ReplicaStatus]) -> list[replies.ReplicaData]:
     """Convert the status of each replica that is connected to this node to its admin API model.
     Call this in a thread, because there may be thousands.
     """
     return [describe_replica(each) for each in attached]
 
 
-def describe_replica(replica: "ReplicaStatus") -> replies.ReplicaData:
+def describe_replica(replica: ReplicaStatus) -> replies.ReplicaData:
     """Convert a connected replica's status to its admin API model."""
     return replies.ReplicaData(
         uuid=replica.uuid,
@@ -353,7 +353,7 @@ def describe_replica(replica: "ReplicaStatus") -> replies.ReplicaData:
     )
 
 
-def describe_known_replica(replica: "ReplicaPurgeForecast", channel: str, now: float) -> replies.SeenReplicaData:
+def describe_known_replica(replica: ReplicaPurgeForecast, channel: str, now: float) -> replies.SeenReplicaData:
     """Build the API reply for a replica that has connected to the cluster at some time, as of the Unix time `now`."""
     seconds = replica.seconds_until_file_purged
     return replies.SeenReplicaData(
@@ -370,7 +370,7 @@ def describe_known_replica(replica: "ReplicaPurgeForecast", channel: str, now: f
     )
 
 
-def describe_archive_status(archive: "Archiver") -> replies.ArchiveData:
+def describe_archive_status(archive: Archiver) -> replies.ArchiveData:
     """Build the admin API's status of the binlog archive from this node's archiver."""
     status, end = archive.status(), describe_latest_recoverable_point(archive)
     return replies.ArchiveData(
@@ -393,7 +393,7 @@ def describe_archive_status(archive: "Archiver") -> replies.ArchiveData:
     )
 
 
-def describe_latest_recoverable_point(archive: "Archiver") -> dict[str, str | None]:
+def describe_latest_recoverable_point(archive: Archiver) -> dict[str, str | None]:
     """Return the latest time and GTID set to which a database can be recovered from the binlog archive, as fields of
     `ArchiveData`.
     """
@@ -401,7 +401,7 @@ def describe_latest_recoverable_point(archive: "Archiver") -> dict[str, str | No
     return {"recoverable_until": schema.time_text(until), "recoverable_gtid_set": str(gtids)}
 
 
-def describe_archived_file(file: "ArchivedFile", *, previous_gtids: str, gtids: str) -> replies.ArchivedFileData:
+def describe_archived_file(file: ArchivedFile, *, previous_gtids: str, gtids: str) -> replies.ArchivedFileData:
     """Build the admin API's description of an archived binlog file. `previous_gtids` is the GTID set executed before
     the file, and `gtids` is the set that the file contains.
     """
@@ -457,7 +457,7 @@ def describe_binlog_file(
     )
 
 
-def describe_binlog_events(found: "Iterable[BinlogEventRow]") -> list[replies.EventData]:
+def describe_binlog_events(found: Iterable[BinlogEventRow]) -> list[replies.EventData]:
     """Convert binlog events to their reply models."""
     return [
         replies.EventData(
@@ -474,18 +474,18 @@ def describe_binlog_events(found: "Iterable[BinlogEventRow]") -> list[replies.Ev
 
 def describe_node_status(
     name: str,
-    status: "NodeStatus",
+    status: NodeStatus,
     state: RelayState,
     *,
     cluster_id: int,
     version: str,
     raised: Sequence[Problem],
-    at_rest: "LogEncodingStatus | None" = None,
+    at_rest: LogEncodingStatus | None = None,
     copying: replies.CopyData | None = None,
     state_hash: str,
     recoveries: Sequence[replies.RecoveryData] = (),
     peer_tls: replies.PeerTlsData | None = None,
-    certificates: Iterable["CertificateState"] = (),
+    certificates: Iterable[CertificateState] = (),
 ) -> replies.NodeStatusData:
     """Build the reply to `GET /status`: this node's Raft state, GTID sets, problems and certificates."""
     return replies.NodeStatusData(
@@ -538,7 +538,7 @@ def members_without_certificates(cluster: Cluster, state: RelayState) -> list[st
     return sorted(each.name for each in cluster if each.id not in shown)
 
 
-def _describe_storage_encoding(status: "LogEncodingStatus") -> replies.AtRestData:
+def _describe_storage_encoding(status: LogEncodingStatus) -> replies.AtRestData:
     counts = bool(status.level or status.key_id)
     return replies.AtRestData(
         compress="zstd" if status.level else "none",
@@ -555,7 +555,7 @@ def _describe_storage_encoding(status: "LogEncodingStatus") -> replies.AtRestDat
     )
 
 
-def _describe_catch_up_progress(catch_up: "SnapshotCatchUpProgress | None") -> replies.CatchUpData | None:
+def _describe_catch_up_progress(catch_up: SnapshotCatchUpProgress | None) -> replies.CatchUpData | None:
     if catch_up is None:
         return None
     return replies.CatchUpData(

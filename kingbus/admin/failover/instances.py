@@ -448,8 +448,10 @@ def _build_instance_reply(
     elif found.code == PromotionObstacleKind.UNSEEN:
         reason = "no guard has checked it yet"
         hint = "no guard has checked this server yet; if no guard runs, start one: kingbus source guard --as USER"
+    recorded = {each.name: getattr(entry, each.name) for each in fields(entry)}
+    recorded["suspect"] = entry.suspect or None
     return replies.InstanceData(
-        **{each.name: getattr(entry, each.name) for each in fields(entry)} | {"suspect": entry.suspect or None},
+        **recorded,
         lacks=entry.suspect,
         suspect_number=record.suspect_number,
         verified_at=schema.time_text(record.verified_at),

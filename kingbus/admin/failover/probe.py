@@ -74,7 +74,7 @@ class SourceLivenessProbe:
         receiver: BinlogReceiver,
         restarts: SourceRestartDetector,
         login: SourceLoginParameters,
-        previous: "SourceLivenessProbe | None",
+        previous: SourceLivenessProbe | None,
     ) -> None:
         self.login = login
         self.progress = LoginProgress()

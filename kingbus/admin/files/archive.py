@@ -39,7 +39,7 @@ class ArchiveOperations:
         self,
         *,
         channel: Callable[[str], Channel],
-        checks: "ArchiveVerifier | None",
+        checks: ArchiveVerifier | None,
         attempt: Callable[..., Awaitable[tuple[bool, Any]]],
     ) -> None:
         self._channel = channel
@@ -135,7 +135,7 @@ class ArchiveOperations:
             )
         return replies.VerifiedPartData(size=found.size, next_chunk=found.next_chunk, problem=found.problem or None)
 
-    def _require_archive_checks(self) -> "ArchiveVerifier":
+    def _require_archive_checks(self) -> ArchiveVerifier:
         if self._checks is None:
             raise ConflictError("no archive is configured")
         return self._checks

@@ -49,7 +49,7 @@ class BackupOperations:
         *,
         node: RaftDriver,
         relays: RelayStateMachine,
-        checks: "ArchiveVerifier | None",
+        checks: ArchiveVerifier | None,
         backups_changed: Callable[[], Awaitable[str]] | None,
     ) -> None:
         self._node = node

@@ -52,7 +52,7 @@ class BinlogFileLister:
         """
 
     async def list_local_files(
-        self, state: RelayState, archive: "Archiver | None", *, gtids: bool = True
+        self, state: RelayState, archive: Archiver | None, *, gtids: bool = True
     ) -> AsyncIterator[Sequence[replies.FileData]]:
         """Yield API descriptions of this node's binlog files, a few at a time and oldest first. If `gtids` is false,
         omit `previous_gtids`.
@@ -78,9 +78,7 @@ class BinlogFileLister:
         if taken:
             yield await trio.to_thread.run_sync(_format_binlog_files, texts, taken, state.epoch)
 
-    async def list_archived_files(
-        self, archive: "Archiver | None"
-    ) -> AsyncIterator[Sequence[replies.ArchivedFileData]]:
+    async def list_archived_files(self, archive: Archiver | None) -> AsyncIterator[Sequence[replies.ArchivedFileData]]:
         """Yield the archived files in batches, oldest first."""
         files = archive.files() if archive is not None else ()
         present = {file.key for file in files}
@@ -90,7 +88,7 @@ class BinlogFileLister:
             some = files[at : at + ARCHIVED_FILES_PER_CHUNK]
             yield await trio.to_thread.run_sync(self._format_archived_files, some)
 
-    def _format_archived_files(self, files: "Sequence[ArchivedFile]") -> Sequence[replies.ArchivedFileData]:
+    def _format_archived_files(self, files: Sequence[ArchivedFile]) -> Sequence[replies.ArchivedFileData]:
         return [
             views.describe_archived_file(
                 file,

@@ -152,7 +152,7 @@ class RaftLogInspectionOperations:
                 return await self._runner(self._read_raft_entries, first, stop)
             except StorageError as error:
                 raise ConflictError(f"this node's own log is damaged at the requested Raft entries: {error}") from error
-            except (CompactedError, NotThereError):
+            except CompactedError, NotThereError:
                 raise GoneError(f"Raft log entry {first} is no longer in this node's log") from None
 
     def _read_raft_entries(self, first: int, stop: int) -> list[replies.EntryData]:

@@ -378,7 +378,7 @@ def _error_message_in_reply(reply: Iterable[AsgiMessage]) -> str:
         return ""
     try:
         return str(json.loads(b"".join(each.get("body", b"") for each in rest))["message"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return f"status {start['status']}"
 
 
@@ -426,7 +426,7 @@ def _require_channel_access(caller: AdminApiCaller, rule: AccessRule, query: byt
         case "body":
             try:
                 fields = json.loads(body or b"{}")
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 raise BadRequestError("the body is not JSON") from None
             named = (fields.get("channel"),) if isinstance(fields, dict) else ()
     if set(map(str, named)) != {caller.channel}:

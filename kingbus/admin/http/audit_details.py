@@ -52,7 +52,7 @@ def _parse_json_fields(body: bytes) -> dict[str, object]:
     try:
         given = json.loads(body)
     # Treat a body that is not JSON as empty; the route refuses such a body anyway.
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return {}
     return given if isinstance(given, dict) else {}
 

@@ -145,7 +145,7 @@ class HttpConnection:
             try:
                 with trio.fail_after(REPLY_SEND_SECONDS_MAX):
                     data = data[await self._send_partial_data(data) :]
-            except (trio.BrokenResourceError, trio.TooSlowError):
+            except trio.BrokenResourceError, trio.TooSlowError:
                 raise _ClientGoneError from None
             finally:
                 self._slot.mark_active()

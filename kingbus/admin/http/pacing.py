@@ -78,7 +78,7 @@ class DrainingListener(trio.abc.Listener[trio.SocketStream]):
             self._accepts_left -= 1
             try:
                 accepted, _ = self._socket.accept()
-            except (BlockingIOError, ConnectionError):
+            except BlockingIOError, ConnectionError:
                 self._accepts_left = 0
                 continue
             if not _is_abandoned(accepted):

@@ -25,7 +25,7 @@ class CommitObserver:
         self._events: dict[str, JournalObservation] = {}
         self.pulls_since = math.inf
 
-    def observe(self, choice: SourceChoice, receiver: "ReceiverStatus", now: float) -> list[JournalObservation]:
+    def observe(self, choice: SourceChoice, receiver: ReceiverStatus, now: float) -> list[JournalObservation]:
         """Return the latest event of each subject."""
         is_running, address = receiver.status == "running", choice.address
         enabled = choice.semi_sync.get("enabled", "")

@@ -68,7 +68,7 @@ def members(cluster: Cluster, status: NodeStatus, announced: Container[int]) -> 
 
 
 def observe_replication_state(
-    channel: str, state: RelayState, receiver: "ReceiverStatus"
+    channel: str, state: RelayState, receiver: ReceiverStatus
 ) -> Iterator[JournalObservation]:
     """Yield, for the event journal, whether replication from this channel's source is running, stopped or failing."""
     if state.source_config is None or not state.source_config.addresses:
@@ -92,7 +92,7 @@ def observe_replication_state(
     )
 
 
-def observe_unacknowledged_commits(channel: str, receiver: "ReceiverStatus") -> JournalObservation:
+def observe_unacknowledged_commits(channel: str, receiver: ReceiverStatus) -> JournalObservation:
     """Build the event journal entry for commits that the source completed without a semi-sync acknowledgement, for
     example after a timeout.
 
@@ -141,7 +141,7 @@ def _channel_prefix(channel: str) -> str:
 
 
 def replicas(
-    seen: Sequence["ReplicaPurgeForecast"],
+    seen: Sequence[ReplicaPurgeForecast],
     names: dict[int, str],
     archive: ArchiveData | None,
     addresses: Mapping[tuple[str, str], str],

@@ -48,7 +48,7 @@ class ClusterEventWebhook:
         self,
         url: str,
         *,
-        token: "Secret | None",
+        token: Secret | None,
         cluster_id: str,
         leadership: LeadershipTracker,
         state: Callable[[], RelayState],
@@ -93,7 +93,7 @@ class ClusterEventWebhook:
                 # would otherwise report that error forever.
                 self._problem = ""
 
-    async def _post_events_while_leader(self, client: "httpx.AsyncClient", term: int) -> None:
+    async def _post_events_while_leader(self, client: httpx.AsyncClient, term: int) -> None:
         sent = int((self._clock() - RESEND_AFTER_ELECTION_SECONDS) * 1e6)
         backoff = ExponentialBackoff(2 * JOURNAL_POLL_SECONDS, WEBHOOK_RETRY_DELAY_SECONDS_MAX)
         while self._leadership.term == term:
@@ -110,7 +110,7 @@ class ClusterEventWebhook:
             with trio.move_on_after(backoff.next_delay() if waiting else JOURNAL_POLL_SECONDS):
                 await self._leadership.wait_lost(term)
 
-    async def _post_events(self, client: "httpx.AsyncClient", events: list[replies.JournalData]) -> bool:
+    async def _post_events(self, client: httpx.AsyncClient, events: list[replies.JournalData]) -> bool:
         import httpx
 
         body = {"cluster_id": self._cluster_id, "events": [each.model_dump() for each in events]}

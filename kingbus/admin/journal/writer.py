@@ -72,7 +72,7 @@ class JournalWriter:
         node: RaftDriver,
         relays: RelayStateMachine,
         channels: Callable[[], Mapping[str, Channel]],
-        seen: Callable[[], Sequence["ReplicaPurgeForecast"]],
+        seen: Callable[[], Sequence[ReplicaPurgeForecast]],
         examiner: ClusterHealthChecker,
         repairs: Callable[[], Sequence[JournalObservation]] = tuple,
         clock: Callable[[], float] = time.time,

@@ -303,7 +303,7 @@ class JoinCallHandler:
     async def _admit_joining_node(self, body: bytes) -> dict[str, Any]:
         try:
             request = validated(schema.AskToJoin, json.loads(body))
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise BadRequestError("the body is not JSON") from None
         try:
             member = request.member.seen_from(None)

@@ -50,7 +50,7 @@ def decode_join_request(body: bytes, keys: ClusterKeyring) -> schema.AddMember:
         member = validated(schema.AddMember, json.loads(text))
     except SecretError:
         raise CallRefusedError(403, "the node's cluster-key-file lacks the cluster's key") from None
-    except (ValueError, KeyError, TypeError, RecursionError, DecodeError, KingbusError):
+    except ValueError, KeyError, TypeError, RecursionError, DecodeError, KingbusError:
         raise CallRefusedError(400, "not a request to join") from None
     if not member.dial_back:
         raise CallRefusedError(400, "member.dial_back is required")

@@ -179,7 +179,7 @@ class LeaderRequestForwarder:
                 self._reject_anonymous_if_auth_required()
             try:
                 data = await self._perform_as_leader(method, path, body)
-            except (NotLeaderError, ProposalDroppedError):
+            except NotLeaderError, ProposalDroppedError:
                 return False, None
             except ProposalLeadershipLostError as error:
                 if error.outcome_known:

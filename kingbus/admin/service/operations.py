@@ -102,7 +102,7 @@ class NodeServices:
     processes are still running.
     """
     storage: RaftLogInspectionOperations | None = None
-    archive_checks: "ArchiveVerifier | None" = None
+    archive_checks: ArchiveVerifier | None = None
     copy_backup_list_to_archive: Callable[[], Awaitable[str]] | None = None
     """A function that copies the list of registered backups to the archive, and returns a warning if that fails."""
 

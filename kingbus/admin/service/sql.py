@@ -98,7 +98,7 @@ class AdminSqlStatementExecutor:
         runner: ThreadRunner,
         users: Callable[[], Mapping[str, User]],
         channel: str = "",
-        others: Callable[[], Mapping[str, "AdminSqlStatementExecutor"]] = dict,
+        others: Callable[[], Mapping[str, AdminSqlStatementExecutor]] = dict,
     ) -> None:
         """Set up the execution of administrative SQL statements for the replication channel named `channel`.
 
@@ -124,7 +124,7 @@ class AdminSqlStatementExecutor:
             return body
         return {**(body if isinstance(body, dict) else {}), "channel": self._channel}
 
-    def for_channel(self, name: str) -> "AdminSqlStatementExecutor | None":
+    def for_channel(self, name: str) -> AdminSqlStatementExecutor | None:
         """Return the `AdminSqlStatementExecutor` for the replication channel `name`, or None if this node has no such
         channel.
         """

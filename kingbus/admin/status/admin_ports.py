@@ -48,7 +48,7 @@ def _probe_admin_port(member: ClusterMemberData) -> _Probe:
             except ConnectionRefusedError:
                 return "closed", None
             return _classify_health_reply(connection)
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return "unknown", None
 
 
@@ -59,6 +59,6 @@ def _classify_health_reply(connection: http.client.HTTPConnection) -> _Probe:
         leader = json.loads(reply.read(HEALTH_REPLY_BYTES_MAX))["data"]["leader"]
     except TimeoutError:
         return "hangs", None
-    except (http.client.HTTPException, LookupError, TypeError):
+    except http.client.HTTPException, LookupError, TypeError:
         return "unknown", None
     return "led" if leader else "answers", measure_clock_difference(reply.getheader("date"))

@@ -130,7 +130,7 @@ class ClusterStatusCollector:
         channels: Callable[[], Mapping[str, Channel]],
         health: NodeHealthCallbacks,
         backlogs: BacklogMeter,
-        seen: Callable[[], Sequence["ReplicaPurgeForecast"]],
+        seen: Callable[[], Sequence[ReplicaPurgeForecast]],
         proxies: ProxyCensus,
     ) -> None:
         self._proxies = proxies
@@ -252,7 +252,7 @@ class ClusterStatusCollector:
         return await trio.to_thread.run_sync(describe_proxies, reports, self._node.cluster, instances)
 
     async def _fill_in_member_backlogs(
-        self, members: Sequence[replies.MemberStatusData], answers: Mapping[int, "MemberAnswer | str"], asked_at: float
+        self, members: Sequence[replies.MemberStatusData], answers: Mapping[int, MemberAnswer | str], asked_at: float
     ) -> None:
         """Set `behind_bytes` and `behind_seconds` in each node's status: how much binary log the node had yet to apply,
         compared with the most up-to-date node.
@@ -301,7 +301,7 @@ class ClusterStatusCollector:
                     found.add(str(Address.parse(address)))
         return sorted(found)[: schema.REPLICAS_MAX]
 
-    async def _fetch_member_report(self, member_id: int) -> "MemberAnswer | str":
+    async def _fetch_member_report(self, member_id: int) -> MemberAnswer | str:
         """Fetch another node's report about itself and its connected replicas. If that fails, return the reason as a
         string.
         """
@@ -322,7 +322,7 @@ class ClusterStatusCollector:
         except ValidationError:
             return "this member's status report is malformed"
 
-    def _build_member_statuses(self, answers: Mapping[int, "MemberAnswer | str"]) -> list[replies.MemberStatusData]:
+    def _build_member_statuses(self, answers: Mapping[int, MemberAnswer | str]) -> list[replies.MemberStatusData]:
         status, steady, now = self._node.status(), trio.current_time(), time.time()
         state = self._channels()[""].relay.state
         servers, announced = state.servers, state.members
@@ -411,7 +411,7 @@ def _find_archive_upload_problems(channel: Channel) -> Iterator[Problem]:
         yield Problem(code=ProblemCode.ARCHIVE_BEHIND, text=text)
 
 
-def _describe_attached_replicas(replicas: "Sequence[tuple[str, ReplicaStatus]]") -> list[replies.AttachedReplicaData]:
+def _describe_attached_replicas(replicas: Sequence[tuple[str, ReplicaStatus]]) -> list[replies.AttachedReplicaData]:
     """Convert pairs of channel name and replica status to reply models."""
     return [
         replies.AttachedReplicaData(**dict(views.describe_replica(each)), channel=channel, seen_as=each.seen_as)
@@ -435,7 +435,7 @@ def _encode_member_status_report(answer: MemberAnswer) -> bytes:
 def _combine_member_status_reports(
     members: list[replies.MemberStatusData],
     answers: Mapping[str, MemberAnswer],
-    known: "Sequence[tuple[ReplicaPurgeForecast, str]]",
+    known: Sequence[tuple[ReplicaPurgeForecast, str]],
     now: float,
 ) -> replies.ClusterStatusData:
     """Combine the nodes' status reports into the cluster's status, listing connected and disconnected replicas.

@@ -186,7 +186,7 @@ class NodeOperations:
         try:
             with trio.fail_after(_LAG_QUERY_SECONDS_MAX):
                 receiver = await self._sources.receiver(channel, wait=False)
-        except (KingbusError, trio.TooSlowError):
+        except KingbusError, trio.TooSlowError:
             return None
         behind = receiver["seconds_behind_source"]
         if behind is None:

@@ -32,7 +32,7 @@ def probe_auth_requirement(admin_url: str, peer_url: str) -> AdminApiAuthState |
         with closing(make_unverified_connection(url, AUTH_PROBE_SECONDS_MAX)) as connection:
             connection.request("GET", "/members")
             status = connection.getresponse().status
-    except (OSError, ValueError, http.client.HTTPException):
+    except OSError, ValueError, http.client.HTTPException:
         return None
     return "open" if status == 200 else "protected" if status == 401 else None
 

@@ -79,9 +79,8 @@ async def send_user_change(forward: Forward, order: dict[str, Any]) -> list[str]
     If the leader runs an older kingbus version and rejects unknown fields, the change is resent in an older format
     where possible.
     """
-    left_out: list[str]
     try:
-        left_out = await forward("PUT", CHANGE_USERS_PATH, order)
+        left_out: list[str] = await forward("PUT", CHANGE_USERS_PATH, order)
     except KingbusError as error:
         if status_of(error) != 400 or "is_of_files" in order:
             raise

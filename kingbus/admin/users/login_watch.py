@@ -109,7 +109,7 @@ class SourceLoginWatch:
         try:
             reported = body["outcomes"] if isinstance(body, dict) else None
             self._note({str(key): LoginOutcome(str(text), bool(is_wrong)) for key, text, is_wrong in reported or ()})
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             raise BadRequestError("the outcomes of logins are malformed") from None
         return ""
 

@@ -210,7 +210,7 @@ def _set_password_verifiers(user: User, given: schema.ChangedUser) -> User:
         user_from_stored_record(user)
     except InvalidAccountHostError as error:
         raise BadRequestError(str(error)) from None
-    except (ValueError, PasswordHashError):
+    except ValueError, PasswordHashError:
         raise BadRequestError(f"user {given.name} has no usable verifier (password hash) in the request") from None
     return user
 

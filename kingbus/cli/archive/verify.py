@@ -60,7 +60,7 @@ class VerifiableArchive(Protocol):
 class AdminApiArchiveVerifier:
     """Lists and verifies archived binlog files through the admin API of a running kingbus node."""
 
-    def __init__(self, api: "AdminClient") -> None:
+    def __init__(self, api: AdminClient) -> None:
         self._api = api
 
     def files(self) -> ArchiveToVerifyData:
@@ -89,7 +89,7 @@ class DirectArchiveVerifier:
     Only one chunk of a file is in memory at a time.
     """
 
-    def __init__(self, store: "Store") -> None:
+    def __init__(self, store: Store) -> None:
         self._catalogue = ArchivedFileCatalogue(store)
 
     def files(self) -> ArchiveToVerifyData:
@@ -143,7 +143,7 @@ def verify_all_archived_files(archive: VerifiableArchive) -> ArchiveVerification
     return {"files": len(files), "bytes": read, "faults": faults, "gaps": listed.get("gaps", [])}
 
 
-def open_archive_store(place: str | None, file: Path) -> "EncryptingStore":
+def open_archive_store(place: str | None, file: Path) -> EncryptingStore:
     """Open the binlog archive at `place` (a URL or a directory), using the credentials and encryption keys from the
     configuration file `file`. If `place` is None, open the archive that the file configures.
     """

@@ -156,7 +156,7 @@ def _warn_of_two_readings(text: str) -> bool:
     return True
 
 
-def _warn_of_replicas_needing_files(api: "AdminClient", channel: str, until: PurgeBinlogs) -> bool:
+def _warn_of_replicas_needing_files(api: AdminClient, channel: str, until: PurgeBinlogs) -> bool:
     """Before `kingbus binlog purge`, print a warning for each disconnected replica that still needs a binlog file that
     would be deleted. Return True if there are such replicas, or if the cluster cannot tell right now.
     """
@@ -230,7 +230,7 @@ def events(
         )
 
 
-def add_rows(api: "AdminClient", channel: str, file: str, events: list[dict[str, Any]]) -> None:
+def add_rows(api: AdminClient, channel: str, file: str, events: list[dict[str, Any]]) -> None:
     """For `kingbus binlog events --rows`, download the listed events from the node, decode their changed rows, and
     store the rows in each event's dict under the key `rows`.
     """

@@ -74,7 +74,7 @@ def export(
         print_stderr(f"{text}: {missing}" if missing else text)
 
 
-def _parse_gtid_option(text: str) -> "GtidSet | None":
+def _parse_gtid_option(text: str) -> GtidSet | None:
     from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 
     if not text:
@@ -88,7 +88,7 @@ def _parse_gtid_option(text: str) -> "GtidSet | None":
 @contextmanager
 def _open_binlog_export_source(
     admin: str, token_file: Path | None, data_dir: Path | None, key_file: Path | None, channel: str
-) -> Iterator["BinlogExportSource"]:
+) -> Iterator[BinlogExportSource]:
     from kingbus.cli.binlog.file_sources import DataDirectoryBinlogFiles, RunningNodeBinlogFiles
 
     if data_dir is not None:

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from pathlib import Path
-from typing import TYPE_CHECKING, Self, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, Self
 
 import trio
 
@@ -17,14 +17,11 @@ if TYPE_CHECKING:
     from kingbus.relay.relays import RelayStateMachine
     from kingbus.storage.log import RaftLogStore
 
-_Ts = TypeVarTuple("_Ts")
-_T = TypeVar("_T")
-
 
 class RunningNodeBinlogFiles:
     """Reads the binlog files of one replication channel through a running node's admin API."""
 
-    def __init__(self, api: "AdminClient", channel: str = "") -> None:
+    def __init__(self, api: AdminClient, channel: str = "") -> None:
         self._api = api
         self._channel = channel
 
@@ -59,7 +56,7 @@ class RunningNodeBinlogFiles:
         return self._api.get_binlog_content(file=name, from_=offset, limit=size_max, channel=self._channel)
 
 
-async def _call_without_thread(function: Callable[[*_Ts], _T], *args: *_Ts) -> _T:
+async def _call_without_thread[*Ts, T](function: Callable[[*Ts], T], *args: *Ts) -> T:
     """Call a blocking function directly instead of in a worker thread. That is safe when reading a stopped node's data
     directory, because no other trio task is running.
     """
@@ -129,7 +126,7 @@ class DataDirectoryBinlogFiles:
         self._stack.close()
 
     @property
-    def log(self) -> "ChannelBinlogReader":
+    def log(self) -> ChannelBinlogReader:
         """The stored binlog of the selected replication channel. Only one `trio.run` event loop may use the object at a
         time.
         """
@@ -172,7 +169,7 @@ size avoids requiring the free disk space that a running node needs.
 """
 
 
-def _apply_committed_entries(relays: "RelayStateMachine", log: "RaftLogStore") -> None:
+def _apply_committed_entries(relays: RelayStateMachine, log: RaftLogStore) -> None:
     """Apply the committed Raft log entries that the node had not yet indexed when it was killed, so that the export
     includes their events.
     """
@@ -183,7 +180,7 @@ def _apply_committed_entries(relays: "RelayStateMachine", log: "RaftLogStore") -
     relays.flush_deferred_writes()
 
 
-def _has_unapplied_batch(relays: "RelayStateMachine", log: "RaftLogStore", channel: int) -> bool:
+def _has_unapplied_batch(relays: RelayStateMachine, log: RaftLogStore, channel: int) -> bool:
     from kingbus.state.command import try_decode_event_batch
 
     for index in range(relays.applied_index + 1, log.last_index() + 1):
@@ -193,8 +190,8 @@ def _has_unapplied_batch(relays: "RelayStateMachine", log: "RaftLogStore", chann
     return False
 
 
-def _run_in_trio(read: Callable[[], Awaitable[_T]]) -> _T:
-    async def reading() -> _T:
+def _run_in_trio[T](read: Callable[[], Awaitable[T]]) -> T:
+    async def reading() -> T:
         return await read()
 
     return trio.run(reading)

@@ -140,7 +140,7 @@ def find(
         report_change(advice, as_json=as_json)
 
 
-def _ask_for_source_address(api: "AdminClient", channel: str) -> str:
+def _ask_for_source_address(api: AdminClient, channel: str) -> str:
     """Return the source's address, or "" if no leader tells it: a search needs no leader."""
     try:
         status = api.get_binlog_syncer_status(channel=channel, seconds=_SOURCE_QUERY_SECONDS_MAX)
@@ -150,7 +150,7 @@ def _ask_for_source_address(api: "AdminClient", channel: str) -> str:
 
 
 def _search_binlog_via_admin_api(
-    api: "AdminClient", channel: str, given: Mapping[str, str], limit: int, take: Callable[[Any], object]
+    api: AdminClient, channel: str, given: Mapping[str, str], limit: int, take: Callable[[Any], object]
 ) -> dict[str, Any]:
     """Search the binlog through a running node's admin API. Pass each streamed reply (a found transaction or a progress
     update) to `take`, and return the final summary. Raises UsageError for invalid search options.
@@ -192,7 +192,7 @@ def _search_binlog_in_data_directory(
     except SearchOptionError as error:
         raise UsageError(str(error), hint=error.hint) from error
 
-    async def search_binlog(log: "ReadableBinlog") -> tuple[bool, str]:
+    async def search_binlog(log: ReadableBinlog) -> tuple[bool, str]:
         answered = await run_search_request(log, question, take_all)
         stopped = "only what this node received before it stopped was searched, not the archive"
         warnings = [stopped if answered.is_empty else "", join_search_warnings(answered.search_warnings)]

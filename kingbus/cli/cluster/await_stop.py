@@ -37,7 +37,7 @@ def await_stop(
         print_stdout(f"the node may stop: {_wait_for_turn(api, seconds)}")
 
 
-def _wait_for_turn(api: "AdminClient", seconds: float) -> str:
+def _wait_for_turn(api: AdminClient, seconds: float) -> str:
     """Return why the node may stop."""
     import httpx
 

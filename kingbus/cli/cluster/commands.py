@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import typer
 
@@ -30,7 +30,6 @@ cluster_group = typer.Typer(
     name="cluster", help="Compare the nodes' data, or see which node can be stopped.", no_args_is_help=True
 )
 
-_Reply = TypeVar("_Reply")
 _HTTP_GONE = 410
 _GREETING_SECONDS_MAX = 5.0
 STATE_COMPARISON_ATTEMPTS = 20
@@ -62,7 +61,7 @@ class MemberAdminClient:
     """A cluster member's name and the client for its admin API. Only one thread may use the client at a time."""
 
     name: str
-    admin_client: "AdminClient"
+    admin_client: AdminClient
     is_indirect: bool = False
     """Whether the client leads to some node of the cluster, which passes the questions on to the member."""
 
@@ -120,7 +119,7 @@ def _connect_to_all_nodes(stack: ExitStack, admin: str, token_file: Path | None)
     return nodes
 
 
-def _leads_to_member(api: "AdminClient", member_id: str) -> bool:
+def _leads_to_member(api: AdminClient, member_id: str) -> bool:
     try:
         return api.get_status(seconds=_GREETING_SECONDS_MAX)["id"] == member_id
     except KingbusError:
@@ -134,7 +133,7 @@ class _ParallelNodeRequester:
         self._nodes = nodes
         self._pool = pool
 
-    def _request_from_all_nodes(self, request: Callable[[MemberAdminClient], _Reply]) -> dict[str, _Reply]:
+    def _request_from_all_nodes[Reply](self, request: Callable[[MemberAdminClient], Reply]) -> dict[str, Reply]:
         futures = {node.name: self._pool.submit(request, node) for node in self._nodes}
         answers = {}
         for name, future in futures.items():

@@ -72,7 +72,7 @@ def upgrade_check(
         raise typer.Exit(1)
 
 
-def _fetch_member_states(admin: str, token_file: "Path | None") -> tuple[list[MemberUpgradeState], list[str]]:
+def _fetch_member_states(admin: str, token_file: Path | None) -> tuple[list[MemberUpgradeState], list[str]]:
     """Fetch each cluster member's role, version and applied Raft index, and return them with any warnings about a
     rolling upgrade.
 
@@ -96,7 +96,7 @@ def _fetch_member_states(admin: str, token_file: "Path | None") -> tuple[list[Me
     return found, _mixed_auth_warnings(known, statuses)
 
 
-def _find_source_login_refusal(admin: str, token_file: "Path | None") -> tuple[str, str] | None:
+def _find_source_login_refusal(admin: str, token_file: Path | None) -> tuple[str, str] | None:
     """Check whether replication would resume after stopping the Raft leader. If the source would refuse a new login,
     for example because its password has changed, return (problem, advice); otherwise return None.
     """
@@ -140,7 +140,7 @@ def _mixed_auth_warnings(known: Sequence[ClusterMemberData], statuses: Mapping[s
     return [warning] if warning else []
 
 
-def _fetch_applied_index(member: ClusterMemberData, token_file: "Path | None", *, via: str) -> int | None:
+def _fetch_applied_index(member: ClusterMemberData, token_file: Path | None, *, via: str) -> int | None:
     """Ask a cluster member's own admin API for the last Raft index that it has applied. Return None if the member
     cannot be reached.
     """

@@ -169,7 +169,7 @@ class ClusterConnection:
         resolver.keep("members", urls)
         resolver.note_site("members", urls)
 
-    def _create_admin_client(self, url: str) -> "AdminClient":
+    def _create_admin_client(self, url: str) -> AdminClient:
         return create_admin_client(url, self._token_file, via=self._admin, announcer=self._announcer)
 
     def _probe_member(self, url: str, member_id: str) -> _Answer | None:
@@ -199,7 +199,7 @@ class LazyClusterConnection:
         self._member = cache(lambda: ClusterConnection(stack, admin, token_file))
 
     @property
-    def api(self) -> "AdminClient":
+    def api(self) -> AdminClient:
         return self._member().api
 
     def switch_member(self) -> bool:

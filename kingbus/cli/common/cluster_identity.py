@@ -24,7 +24,7 @@ class ClusterIdentity:
     drawn: str = ""
     fingerprint: str = ""
 
-    def is_same_cluster(self, other: "ClusterIdentity") -> bool | None:
+    def is_same_cluster(self, other: ClusterIdentity) -> bool | None:
         """Return whether both identities belong to the same cluster, or None if that cannot be determined.
 
         Older kingbus versions report no random cluster id, only the CA fingerprint. Equal fingerprints prove a match,
@@ -35,7 +35,7 @@ class ClusterIdentity:
         return True if self.fingerprint and self.fingerprint == other.fingerprint else None
 
 
-def fetch_cluster_identity(api: "AdminClient", *, seconds: float = IDENTITY_REQUEST_SECONDS_MAX) -> ClusterIdentity:
+def fetch_cluster_identity(api: AdminClient, *, seconds: float = IDENTITY_REQUEST_SECONDS_MAX) -> ClusterIdentity:
     """Ask a node, without sending credentials, for its cluster's random id and CA fingerprint. An HTTP error gives an
     empty identity.
 
@@ -67,7 +67,7 @@ class ExpectedCluster:
     all_members_report_identity: bool
 
 
-def fetch_expected_cluster_identity(api: "AdminClient", members: "Sequence[ClusterMemberData]") -> ExpectedCluster:
+def fetch_expected_cluster_identity(api: AdminClient, members: Sequence[ClusterMemberData]) -> ExpectedCluster:
     """Fetch the cluster identity of the node behind `api`, so that the other nodes in its member list can be verified
     before they are sent credentials. Raises AdminApiError.
     """

@@ -39,7 +39,7 @@ def create_admin_client(
     data_dir: Path | None = None,
     is_public: bool = False,
     asks_others: bool = True,
-) -> "AdminClient":
+) -> AdminClient:
     """Create a client for the admin API at the URL `admin`. Raises UsageError for an invalid URL, token or certificate
     file.
     * `hint` is shown if no node answers and the URL did not come from --admin.
@@ -129,7 +129,7 @@ def _find_login(known: logins.StoredClusterLogins, url: str) -> logins.StoredClu
     return next((each for each in known.all if each.identity.is_same_cluster(cluster)), None)
 
 
-def _find_machine_login(url: str, token_file: Path | None) -> "MachineLogin | None":
+def _find_machine_login(url: str, token_file: Path | None) -> MachineLogin | None:
     """Use this machine's files for its own cluster, unless the command names both a URL and its own way in."""
     from kingbus.cli.common.machine_login import read_machine_login
 

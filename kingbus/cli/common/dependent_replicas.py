@@ -17,7 +17,7 @@ _REPLY_SECONDS_MAX: Final = 5.0
 
 
 def list_steps_for_replicas(
-    api: "AdminClient", member: str, *, moved: Collection[str] = (), leaving: Collection[str] = ()
+    api: AdminClient, member: str, *, moved: Collection[str] = (), leaving: Collection[str] = ()
 ) -> list[str]:
     """List what is left to do for the replicas of the member with this name or id. Call it before the removal.
 
@@ -44,7 +44,7 @@ def list_steps_for_replicas(
 
 
 def _list_steps_in_channel(
-    api: "AdminClient", name: str, channel: str, hosts: dict[str, str], leaving: Collection[str]
+    api: AdminClient, name: str, channel: str, hosts: dict[str, str], leaving: Collection[str]
 ) -> Iterator[str]:
     from kingbus.procedures.channel import attachment
     from kingbus.servers.dialect import ReplicationSqlDialect

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
 
-def require_gtids(api: "AdminClient", channel: str, feature: str, *, instead: str = "") -> None:
+def require_gtids(api: AdminClient, channel: str, feature: str, *, instead: str = "") -> None:
     """Raise KingbusError if the channel pulls by file and position. `instead` says what works without GTIDs."""
     if api.get_binlog_server_nodes(channel=channel).get("by_position"):
         hint = "; ".join(filter(None, [instead, SWITCH_GTIDS_ON_HINT]))

@@ -62,7 +62,7 @@ class StoredClusterLogin:
             if each != url and each.startswith(f"{scheme}:") and (_is_loopback_url(url) or not _is_loopback_url(each))
         )
 
-    def copy_with_member_urls(self, members: "Sequence[MemberData]") -> Self:
+    def copy_with_member_urls(self, members: Sequence[MemberData]) -> Self:
         """Return a copy of this stored login with the admin URLs of the cluster's current members.
 
         The first URL stays first until its member is removed, because commands about a single node use it by default.
@@ -105,7 +105,7 @@ class StoredClusterLogins:
             return latest
         return None
 
-    def copy_with_login_added(self, login: StoredClusterLogin) -> "StoredClusterLogins":
+    def copy_with_login_added(self, login: StoredClusterLogin) -> StoredClusterLogins:
         """Return a copy of the stored logins with `login` added as the most recent. An older login that shares an admin
         URL is dropped, unless it is known to be for a different cluster and was made with a different URL.
         """
@@ -117,7 +117,7 @@ class StoredClusterLogins:
         )
         return replace(self, all=(login, *others))
 
-    def without(self, url: str) -> "StoredClusterLogins":
+    def without(self, url: str) -> StoredClusterLogins:
         """Return the logins except those that contain this URL."""
         return replace(self, all=tuple(each for each in self.all if url not in each.urls))
 
@@ -144,7 +144,7 @@ def load_stored_logins() -> StoredClusterLogins:
     try:
         is_private = is_private_file(file)
         text = file.read_text(encoding="utf-8")
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return StoredClusterLogins()
     except OSError as error:
         raise UsageError(f"{file}: {error.strerror}") from None
@@ -160,7 +160,7 @@ def load_stored_logins() -> StoredClusterLogins:
         return StoredClusterLogins(
             all=tuple(replace(each, identity=ClusterIdentity(**known.get(each.urls[0], {}))) for each in found)
         )
-    except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+    except ValueError, TypeError, LookupError, AttributeError, RecursionError:
         raise UsageError(f"{file} was not written by `kingbus login`", hint="remove it and log in again") from None
 
 

@@ -9,7 +9,7 @@ the request nor the credentials.
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, as_completed, wait
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from kingbus.admin.api.client import AdminApiError, AdminClient, CertificateError, NodeWaitingError, NoReplyError
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
@@ -29,8 +29,6 @@ _HEAD_START_SECONDS = 1.0
 """How long the present member may be silent, before all members are asked side by side."""
 _MEMBER_LIST_PATH = "/cluster"
 _NO_MEMBER_ANSWERS_HINT = "start them, or name a member that is up with --admin URL or `kingbus login URL`"
-
-_Reply = TypeVar("_Reply")
 
 
 def fetch_unready_code(api: AdminClient, *, seconds: float) -> str | None:
@@ -100,7 +98,7 @@ class MemberFailoverAdminClient(AdminClient):
         # have been printed.
         return self._send_to_any_member(lambda: ask_lines(path, take, seconds=seconds), seconds, is_repeatable=False)
 
-    def _send_to_any_member(self, request: Callable[[], _Reply], seconds: float, *, is_repeatable: bool) -> _Reply:
+    def _send_to_any_member[Reply](self, request: Callable[[], Reply], seconds: float, *, is_repeatable: bool) -> Reply:
         """Send a request to a member that answers. Retry on another member only if the request was not delivered or is
         safe to repeat. `seconds` is the request's timeout, which also limits the greeting.
         """
@@ -223,7 +221,7 @@ class MemberFailoverAdminClient(AdminClient):
             return "is not ready, and its clock differs from this machine's by a day or more"
         return "is catching up" if code == CATCHING_UP else ""
 
-    def _update_stored_login(self, members: "Sequence[ClusterMemberData]") -> None:
+    def _update_stored_login(self, members: Sequence[ClusterMemberData]) -> None:
         if not self._learns or self._identity is None:
             return
         known = self._login.identity

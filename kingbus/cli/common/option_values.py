@@ -82,7 +82,7 @@ def reject_password_in_user_name(option: str, name: str, given: str | None) -> N
         raise UsageError(f"{option} {PASSWORD_IN_NAME_MESSAGE}")
 
 
-def read_token_option(token_file: Path | None) -> "Secret | None":
+def read_token_option(token_file: Path | None) -> Secret | None:
     """Read the token from a token file; return None if no file is given. Raises UsageError."""
     from kingbus.security.login_files import FileSecret
     from kingbus.security.secrets import SecretError, read_token_file
@@ -93,7 +93,7 @@ def read_token_option(token_file: Path | None) -> "Secret | None":
         raise UsageError(f"--token-file: {error}") from error
 
 
-def parse_time_option(option: str, text: str, zone: "tzinfo | None" = None) -> "datetime":
+def parse_time_option(option: str, text: str, zone: tzinfo | None = None) -> datetime:
     """Parse the time given for an option. A time without a zone is taken to be in `zone`, by default this machine's."""
     from kingbus.search.times import LocalTimeZone, TimeParseError, parse_time
 

@@ -72,7 +72,7 @@ def build_binlog_search_conditions(
     return texts
 
 
-def parse_gtid_arguments(texts: Sequence[str], option: str) -> "GtidSet":
+def parse_gtid_arguments(texts: Sequence[str], option: str) -> GtidSet:
     """Parse GTIDs and GTID sets into one set. The argument `-` reads them from stdin, because a command line has a
     limited length.
     """

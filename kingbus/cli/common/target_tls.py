@@ -72,7 +72,7 @@ def add_target_tls_options(command: Any) -> Any:
     return command
 
 
-def build_database_login_tls_policy() -> "LoginPolicy":
+def build_database_login_tls_policy() -> LoginPolicy:
     """Build the TLS settings for logging in to database servers from --target-tls and --target-tls-ca. Raises
     UsageError.
     """

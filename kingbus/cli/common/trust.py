@@ -113,8 +113,8 @@ def has_ca_option() -> bool:
 
 
 def build_admin_tls_settings(
-    login: "StoredClusterLogin | None", key_files: Sequence[Path] = (), data_dir: Path | None = None
-) -> "ClientTls":
+    login: StoredClusterLogin | None, key_files: Sequence[Path] = (), data_dir: Path | None = None
+) -> ClientTls:
     """Build the TLS settings for connecting to the admin API. Raises UsageError for unusable certificate files.
 
     The node's certificate is verified with the first available CA: the --ca file, the CA stored by `kingbus login`, or
@@ -148,7 +148,7 @@ def derive_authorities(key_file: Path, data_dir: Path | None) -> str:
     return "".join(map(all_ca_generations_pem, _read_trusted_keys(key_file, data_dir)))
 
 
-def _read_trusted_keys(file: Path, data_dir: Path | None) -> "list[ClusterKeyring]":
+def _read_trusted_keys(file: Path, data_dir: Path | None) -> list[ClusterKeyring]:
     """Return the keys in `file` whose CA the members may use. A former key may have leaked, and is left out if known.
 
     A node's own file begins with the current key. An operator's file begins with the next key until `key rotate`.

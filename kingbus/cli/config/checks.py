@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 ARCHIVE_CHECK_SECONDS_MAX: Final = 10.0
 
 
-def find_startup_problems(config: "Config") -> Iterator[ConfigProblem]:
+def find_startup_problems(config: Config) -> Iterator[ConfigProblem]:
     """Yield the problems that would stop a node from starting although its configuration file is valid, such as an
     unreadable password file or a data-dir that is not a directory.
     """
@@ -37,7 +37,7 @@ def find_startup_problems(config: "Config") -> Iterator[ConfigProblem]:
             yield ConfigProblem(key=key, message=f"{place} is not a directory")
 
 
-def _find_google_file_problems(config: "Config") -> Iterator[ConfigProblem]:
+def _find_google_file_problems(config: Config) -> Iterator[ConfigProblem]:
     """Let Google's SDK judge the file of credentials. A node starts despite a bad one, but archives nothing."""
     archive = config.archive
     if archive is None or archive.location.kind is not GCS or archive.credentials_file is None:
@@ -55,7 +55,7 @@ def _nearest_existing_path(path: Path) -> Path:
     return next(each for each in (path, *path.absolute().parents) if os.path.lexists(each))
 
 
-def find_machine_specific_warnings(config: "Config", *, joins: bool = False) -> Iterator[str]:
+def find_machine_specific_warnings(config: Config, *, joins: bool = False) -> Iterator[str]:
     """Yield warnings about settings that are valid but probably wrong on this machine: an unwritable directory, a
     `reserve-data-size` larger than the disk, or a missing `initial-cluster`.
     """
@@ -77,7 +77,7 @@ def find_machine_specific_warnings(config: "Config", *, joins: bool = False) -> 
         )
 
 
-def find_archive_key_warnings(config: "Config", credentials: "Credentials") -> Iterator[str]:
+def find_archive_key_warnings(config: Config, credentials: Credentials) -> Iterator[str]:
     """Check that the configured encryption key matches the binlog archive, and yield a warning if the archive cannot be
     read. Raises UsageError if the key is wrong or missing.
 
@@ -109,7 +109,7 @@ def find_archive_key_warnings(config: "Config", credentials: "Credentials") -> I
             yield f"archive.encrypt.key-file: the key was not compared with the archive, which cannot be read: {error}"
 
 
-def _data_dir_has_member(config: "Config") -> bool:
+def _data_dir_has_member(config: Config) -> bool:
     from kingbus.storage.layout import IDENTITY_FILE
 
     return os.path.lexists(config.data_dir / IDENTITY_FILE)

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from kingbus.config import Config
 
 
-def load_config_or_print_problems(path: Path, *, joins: bool = False, as_start: bool = False) -> "Config":
+def load_config_or_print_problems(path: Path, *, joins: bool = False, as_start: bool = False) -> Config:
     """Load a configuration file. If it is invalid, print every problem and raise UsageError.
 
     With `as_start`, also check the secrets, certificates and directories, as a node's start does.
@@ -30,7 +30,7 @@ def load_config_or_print_problems(path: Path, *, joins: bool = False, as_start: 
         raise UsageError(f"{path}: {format_count_with_noun(count, 'problem')} in the configuration") from None
 
 
-def cluster_key_file_path(config: "Config") -> Path:
+def cluster_key_file_path(config: Config) -> Path:
     """Return the path of the file with the node's cluster key."""
     from kingbus.storage.layout import CLUSTER_KEY_FILE
 

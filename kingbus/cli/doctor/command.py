@@ -187,7 +187,7 @@ def _list_notes(report: ClusterHealthReport | None) -> list[str]:
     return [warning for each in sources if (warning := each.get("file_names_warning"))]
 
 
-def _read_replica_password(user: str, file: "Path | None") -> "Secret | None":
+def _read_replica_password(user: str, file: Path | None) -> Secret | None:
     """Read the password of --replica-user; return None if that option is not given."""
     from kingbus.security.secrets import Secret
 
@@ -203,7 +203,7 @@ def _read_replica_password(user: str, file: "Path | None") -> "Secret | None":
 
 
 def _find_queries_as_login_problems(
-    report: ClusterHealthReport, admin: str, token_file: "Path | None"
+    report: ClusterHealthReport, admin: str, token_file: Path | None
 ) -> tuple[list[Finding], list[dict[str, str]]]:
     """Check the MySQL accounts under which the relay forwards users' SQL queries to the source (`--queries-as`). Return
     a problem for each account whose login the source refuses, and a list of the accounts that could not be checked.
@@ -228,7 +228,7 @@ def _find_queries_as_login_problems(
 
 
 def _find_replica_status_problems(
-    report: ClusterHealthReport, user: str, secret: "Secret", *, is_trusted: bool
+    report: ClusterHealthReport, user: str, secret: Secret, *, is_trusted: bool
 ) -> tuple[list[Finding], list[dict[str, str]]]:
     """Log in to each attached replica and read its SHOW REPLICA STATUS. Return the replication problems found, and a
     list of the replicas that could not be queried.

@@ -353,9 +353,9 @@ def run(
 
 
 def _print_recovery_json(
-    server: "RestoredServer",
+    server: RestoredServer,
     done: RecoveryPlanData,
-    recovery: "PointInTimeRecovery",
+    recovery: PointInTimeRecovery,
     warnings: list[str],
     copying: list[str],
 ) -> None:
@@ -387,7 +387,7 @@ def _print_failure_as_json() -> Iterator[None]:
 
 
 def _instructions_to_copy_tables_back(
-    api: "AdminClient", channel: str, server: "RestoredServer", recovery: "PointInTimeRecovery", only: Sequence[str]
+    api: AdminClient, channel: str, server: RestoredServer, recovery: PointInTimeRecovery, only: Sequence[str]
 ) -> tuple[list[str], list[str]]:
     """After `kingbus recover run --only`, return the lines that tell the operator how to copy the recovered tables from
     the restored server back to the source, and separately the cautions among them. Without --only, there
@@ -431,9 +431,9 @@ def _instructions_to_copy_tables_back(
 
 
 def _print_recovery_result(
-    server: "RestoredServer",
+    server: RestoredServer,
     done: RecoveryPlanData,
-    recovery: "PointInTimeRecovery",
+    recovery: PointInTimeRecovery,
     warnings: list[str],
     only: Sequence[str] = (),
     *,
@@ -479,7 +479,7 @@ def _print_recovery_result(
     print_stdout(format_exactness_verdict(warnings))
 
 
-def _print_comparison_summary(recovery: "PointInTimeRecovery") -> None:
+def _print_comparison_summary(recovery: PointInTimeRecovery) -> None:
     samples = (
         (recovery.verification.at_start, "at the start"),
         (recovery.verification.at_end, "at the end"),
@@ -494,7 +494,7 @@ def _print_comparison_summary(recovery: "PointInTimeRecovery") -> None:
         print_stdout("That check takes a dump of mysqldump or mariadb-dump, named with --backup.")
 
 
-def _print_recovered_tables(recovery: "PointInTimeRecovery") -> None:
+def _print_recovered_tables(recovery: PointInTimeRecovery) -> None:
     from kingbus.procedures.recovery.evidence import format_first_names
 
     print_stdout(f"Recovered tables: {format_first_names(recovery.recovered) or 'none exists at that end'}.")
@@ -511,7 +511,7 @@ recover_group.command("list")(recoveries.list_recoveries)
 recover_group.command()(recoveries.remove)
 
 
-def _fetch_newest_as_recovery_target(api: "AdminClient", channel: str) -> tuple[BeginRecovery, str]:
+def _fetch_newest_as_recovery_target(api: AdminClient, channel: str) -> tuple[BeginRecovery, str]:
     """Return the relay's newest transaction as the point at which a recovery stops, for use when the user named only
     transactions to leave out (--without).
 
@@ -531,7 +531,7 @@ def _fetch_newest_as_recovery_target(api: "AdminClient", channel: str) -> tuple[
     return {"after": newest}, behind
 
 
-def _parse_gtid_set_option(text: str, option: str) -> "GtidSet":
+def _parse_gtid_set_option(text: str, option: str) -> GtidSet:
     from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 
     try:
@@ -540,7 +540,7 @@ def _parse_gtid_set_option(text: str, option: str) -> "GtidSet":
         raise UsageError(f"{option}: {error}") from error
 
 
-def _parse_listener_address(text: str) -> "Address":
+def _parse_listener_address(text: str) -> Address:
     from kingbus.inputs.addresses import DEFAULT_LISTENER_PORT, Address
 
     try:
@@ -549,7 +549,7 @@ def _parse_listener_address(text: str) -> "Address":
         raise UsageError(f"--listener: {quote_unless_password(text)} {error}") from None
 
 
-def _read_backup_from_options(gtids: str | None, backup: Path | None, *, counts: bool) -> "BackupContents | None":
+def _read_backup_from_options(gtids: str | None, backup: Path | None, *, counts: bool) -> BackupContents | None:
     """Return the GTID set and other metadata of the backup that a recovery starts from, taken from --backup-gtids or
     read from the --backup path. Return None if neither option is given.
     """
@@ -562,7 +562,7 @@ def _read_backup_from_options(gtids: str | None, backup: Path | None, *, counts:
     return read_backup_metadata(backup, counts=counts) if backup is not None else None
 
 
-def _print_omitted_transactions(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
+def _print_omitted_transactions(plan: RecoveryPlanData, left_out: GtidSet) -> None:
     from kingbus.binlog.gtid import GtidSet
     from kingbus.procedures.recovery.warnings import gtids_depending_on_skipped
     from kingbus.recovery.left_out import named
@@ -594,7 +594,7 @@ def _print_omitted_transactions(plan: RecoveryPlanData, left_out: "GtidSet") -> 
         )
 
 
-def _print_recovery_plan(plan: RecoveryPlanData, left_out: "GtidSet") -> None:
+def _print_recovery_plan(plan: RecoveryPlanData, left_out: GtidSet) -> None:
     """Print the output of `kingbus recover plan`: a summary of the transactions to apply, followed by the SQL
     statements for running the recovery manually.
     """

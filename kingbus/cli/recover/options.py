@@ -86,7 +86,7 @@ class TargetLogin:
             "--as", user, password_file, servers=[self._address], reads_stdin=reads_stdin
         )
 
-    def opened(self) -> "closing[RestoredServer]":
+    def opened(self) -> closing[RestoredServer]:
         """Return the server for a `with` block. The connection is opened on first use."""
         from kingbus.inputs.addresses import Address
         from kingbus.procedures.recovery.target import RestoredServer
@@ -124,7 +124,7 @@ def parse_recovery_target_options(before: str, after: str, until: str, *, is_imp
     return {"before": before} if before else {"after": after}
 
 
-def parse_without_gtids(without: list[str]) -> "GtidSet":
+def parse_without_gtids(without: list[str]) -> GtidSet:
     """Parse the GTIDs and GTID sets of --without into one set."""
     return parse_gtid_arguments(without, "--without")
 
@@ -144,7 +144,7 @@ class OmittedTransactions:
     def __bool__(self) -> bool:
         return bool(self.named or self._conditions)
 
-    def find_gtids_to_omit(self, api: "AdminClient", channel: str, end: BeginRecovery) -> "GtidSet":
+    def find_gtids_to_omit(self, api: AdminClient, channel: str, end: BeginRecovery) -> GtidSet:
         """Return the GTIDs that a point-in-time recovery must skip: the GTIDs from --without, plus those that a binlog
         search finds for the --without-* filters.
 
@@ -179,7 +179,7 @@ class OmittedTransactions:
         return self.named.union(gtid_set_of_transactions(selected))
 
 
-def parse_single_gtid_option(text: str, option: str) -> "GtidSet":
+def parse_single_gtid_option(text: str, option: str) -> GtidSet:
     """Parse an option's value as the GTID of exactly one transaction. Raises UsageError."""
     from kingbus.binlog.gtid import MalformedGtidSetError
     from kingbus.recovery.plan import parse_single_gtid

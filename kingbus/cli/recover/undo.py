@@ -239,7 +239,7 @@ def _verb_for(report: UndoReport) -> str:
 
 
 def _prepare_and_run_undo(
-    work: "TransactionUndoRunner", history: "StoredBinlogApiClient", report: UndoReport, *, as_json: bool
+    work: TransactionUndoRunner, history: StoredBinlogApiClient, report: UndoReport, *, as_json: bool
 ) -> bool:
     """Find the selected transactions and revert their row changes (a dry run without --apply). If that is refused or
     fails, store the reason in `report.refused`. Return True if the user should be advised to restore a backup instead.

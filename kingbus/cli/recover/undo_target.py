@@ -29,7 +29,7 @@ def parse_login(user: str | None, target: str | None) -> tuple[str, str]:
     return named, address
 
 
-def find_source(api: "AdminClient", channel: str) -> str:
+def find_source(api: AdminClient, channel: str) -> str:
     """Return the current source's address. Raises KingbusError."""
     hint = "name the server with --target HOST:PORT"
     try:

@@ -103,7 +103,7 @@ def start(
         print_stderr(f"kingbus: warning: {warning}")
 
 
-def _start_listener(api: "AdminClient", body: StartServer, channel: str) -> None:
+def _start_listener(api: AdminClient, body: StartServer, channel: str) -> None:
     api.put_binlog_server_start(body, channel=channel)
     suffix = format_channel_suffix(channel)
     print_stdout(f"the node at {api.url} listens on {body['addr']} for replicas{suffix}")
@@ -116,7 +116,7 @@ def _read_required_password(file: Path | None) -> str:
     return found
 
 
-def _is_cluster_user(api: "AdminClient", user: str) -> bool:
+def _is_cluster_user(api: AdminClient, user: str) -> bool:
     """Return whether the cluster has a cluster-wide user with this name and the host `%`. Return False if the API
     refuses the request.
     """
@@ -129,7 +129,7 @@ def _is_cluster_user(api: "AdminClient", user: str) -> bool:
     return any((each["name"], each["host"], each["listener_of"]) == (user, "%", []) for each in users)
 
 
-def _is_listener_admin(api: "AdminClient", user: str) -> bool:
+def _is_listener_admin(api: AdminClient, user: str) -> bool:
     """Return whether `user` is the login configured for this node's replica port (`kingbus server start --user`) and
     has the admin role. Return False if the admin API refuses the request.
     """

@@ -138,7 +138,7 @@ def _say(*lines: str) -> None:
     sys.stdout.flush()
 
 
-def _describe(plan: "Plan", readers: list[str]) -> Iterator[str]:
+def _describe(plan: Plan, readers: list[str]) -> Iterator[str]:
     yield f"The primary is {plan.primary}. {'The plan:' if plan.steps else 'Nothing is to change.'}"
     yield from (f"{number:>4}. {step.text}" for number, step in enumerate(plan.steps, 1))
     if plan.start.text:
@@ -155,7 +155,7 @@ def _confirm() -> None:
         raise KingbusError("nothing was changed")
 
 
-def _list_remaining(site: "Site", folder: Path, state: "SiteState", *, is_complete: bool) -> Iterator[str]:
+def _list_remaining(site: Site, folder: Path, state: SiteState, *, is_complete: bool) -> Iterator[str]:
     from kingbus.procedures.setup.prepare.server_steps import describe_after_step
     from kingbus.procedures.setup.running.proxies import name_due_proxies, warn_of_new_proxy_file
 
@@ -183,7 +183,7 @@ def _list_remaining(site: "Site", folder: Path, state: "SiteState", *, is_comple
 
 
 def _list_for_connectors(
-    site: "Site", folder: Path, state: "SiteState", user: str, password_file: Path | None
+    site: Site, folder: Path, state: SiteState, user: str, password_file: Path | None
 ) -> Iterator[str]:
     from kingbus.procedures.setup.folder import folder_files, templates
 

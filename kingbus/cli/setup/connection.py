@@ -45,19 +45,19 @@ def complete_advice(text: str, folder: Path, user: str) -> str:
     return text.replace("--as USER", f"--as {quote_shell_word(user)}")
 
 
-def format_install_command(folder: Path, node: "Node") -> str:
+def format_install_command(folder: Path, node: Node) -> str:
     return f"ssh {node.host} sudo kingbus setup install < {quote_shell_word(folder / node.bundle_file)}"
 
 
-def format_apply_command(folder: Path, account: "OperatorAccount", *more: str) -> str:
+def format_apply_command(folder: Path, account: OperatorAccount, *more: str) -> str:
     words = [] if folder == DEFAULT_FOLDER else [str(folder.absolute())]
     words += ["--as", account.user, *account.login_policy.tls_command_line_options(), *more]
     return f"kingbus setup apply {quote_shell_words(words)}"
 
 
 def connect(
-    stack: ExitStack, site: "Site", folder: Path, *, ca: str, keys: "ClusterKeyring | None", token_file: Path | None
-) -> "SiteNodes":
+    stack: ExitStack, site: Site, folder: Path, *, ca: str, keys: ClusterKeyring | None, token_file: Path | None
+) -> SiteNodes:
     """Log in as the folder's administrator, or else with the stored login."""
     from kingbus.admin.api.client_tls import ClientTls
     from kingbus.procedures.setup.folder.site import CA_FILE, Node, is_plain_host
@@ -81,7 +81,7 @@ def connect(
     return SiteNodes(stack, site, folder / CA_FILE, tls, [given] if given else tokens, list(dict.fromkeys(others)))
 
 
-def with_site_tls(operator: "OperatorAccount", site: "Site", ca: Path) -> "OperatorAccount":
+def with_site_tls(operator: OperatorAccount, site: Site, ca: Path) -> OperatorAccount:
     """Verify the servers as `setup prepare` did, unless the options ask for TLS themselves."""
     from kingbus.servers.login_policy import LoginPolicy
 
@@ -91,7 +91,7 @@ def with_site_tls(operator: "OperatorAccount", site: "Site", ca: Path) -> "Opera
     return replace(operator, login_policy=policy)
 
 
-def store_login(nodes: "SiteNodes", authorities: str) -> Path:
+def store_login(nodes: SiteNodes, authorities: str) -> Path:
     """Store the login with the present members, and return its file."""
     api = nodes.api
     login = logins.StoredClusterLogin(

@@ -24,7 +24,7 @@ def parse_until(text: str | None, *steps: str) -> str:
         raise UsageError(f"--until {error}") from None
 
 
-def parse_proxy_bind(text: str) -> "Address":
+def parse_proxy_bind(text: str) -> Address:
     from kingbus.inputs.addresses import SOURCE_PORT, Address
     from kingbus.procedures.setup.folder.templates import PROXY_CHECK_PORT
 

@@ -113,7 +113,7 @@ def install(
         print_stdout("when all bundles are installed, go on with `kingbus setup apply`")
 
 
-def _check(installation: "Installation", *, asks_bucket: bool) -> "tuple[Config, list[str]]":
+def _check(installation: Installation, *, asks_bucket: bool) -> tuple[Config, list[str]]:
     """Refuse a node that could not start. Return its configuration, and the warnings."""
     from kingbus.cli.config.checks import find_machine_specific_warnings, find_startup_problems
 
@@ -126,7 +126,7 @@ def _check(installation: "Installation", *, asks_bucket: bool) -> "tuple[Config,
         return config, [*installation.warnings, *find_machine_specific_warnings(config)]
 
 
-def _advise_restarts(installation: "Installation", node: "OwnNode") -> list[str]:
+def _advise_restarts(installation: Installation, node: OwnNode) -> list[str]:
     from kingbus.procedures.setup.install.services import GUARD, NODE
 
     advice = []
@@ -140,7 +140,7 @@ def _advise_restarts(installation: "Installation", node: "OwnNode") -> list[str]
     return advice
 
 
-def _read_bundle(path: Path | None) -> "Bundle":
+def _read_bundle(path: Path | None) -> Bundle:
     from kingbus.procedures.setup.folder.bundle import Bundle
     from kingbus.procedures.setup.folder.site import SetupError
 
@@ -156,7 +156,7 @@ def _read_bundle(path: Path | None) -> "Bundle":
     return Bundle.read(sys.stdin.buffer, what="standard input")
 
 
-def require_readable_bucket(config: "Config") -> None:
+def require_readable_bucket(config: Config) -> None:
     """Raise SetupError if the archive is a bucket that the node could not list."""
     if config.archive is None or config.archive.location.directory is not None:
         return

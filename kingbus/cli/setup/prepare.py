@@ -165,7 +165,7 @@ def _parse_nodes(text: str) -> list[str]:
     return hosts
 
 
-def _format_report(done: "Prepared", folder: Path, account: "OperatorAccount") -> Iterator[str]:
+def _format_report(done: Prepared, folder: Path, account: OperatorAccount) -> Iterator[str]:
     yield f"primary  {done.primary.address} ({done.primary.facts.version})"
     yield from (f"replica  {each.address} ({each.facts.version})" for each in done.replicas)
     hosts = ", ".join(node.host for node in done.site.nodes)

@@ -130,7 +130,7 @@ def _parse_wishes(
     bind: str | None,
     *,
     new_secrets: bool,
-) -> "Wishes":
+) -> Wishes:
     from kingbus.procedures.setup.update.wishes import Wishes
 
     added = [parse_address_option("--add", each.lower()) for each in add]
@@ -161,7 +161,7 @@ def _parse_wishes(
     )
 
 
-def _format_report(done: "Updated", changed: Mapping[str, bool], folder: Path, apply: str) -> Iterator[str]:
+def _format_report(done: Updated, changed: Mapping[str, bool], folder: Path, apply: str) -> Iterator[str]:
     from kingbus.procedures.setup.folder.folder import PREVIOUS_PROXY_FILE
     from kingbus.procedures.setup.folder.site import PROXY_FILE, RELAY_PROXY_FILE
     from kingbus.procedures.setup.running.proxies import KEEP_FILE_TEXT

@@ -74,7 +74,7 @@ def check(
     secret = RdsTokens(aws_region or "") if login == AWS_IAM_LOGIN else Secret(given or "")
     options = _validate_tls_options(tls or "", tls_ca or "", tls_cert or "", tls_key or "")
 
-    async def run() -> "tuple[str, list[SettingCheckResult]]":
+    async def run() -> tuple[str, list[SettingCheckResult]]:
         from kingbus.servers.connection import SourceConnection
 
         try:
@@ -103,8 +103,8 @@ def check(
 
 
 async def _run_source_checks(
-    connection: "SourceConnection", *, own_id: int, mode: str, flavor: str
-) -> "tuple[SourceInfo, list[SettingCheckResult]]":
+    connection: SourceConnection, *, own_id: int, mode: str, flavor: str
+) -> tuple[SourceInfo, list[SettingCheckResult]]:
     """Read a MySQL server's settings, and return its version information and the results of checking whether it can be
     the relay's source. Connection errors are not caught.
 
@@ -132,7 +132,7 @@ async def _run_source_checks(
     return info, [right, *check_hourly_limits(limits), *checks]
 
 
-def _validate_tls_options(mode: str, ca: str, cert: str, key: str) -> "TlsOptions":
+def _validate_tls_options(mode: str, ca: str, cert: str, key: str) -> TlsOptions:
     """Validate the TLS options by the same rules as `source set`, and return them. Raises UsageError."""
     from pydantic import ValidationError
 
@@ -148,13 +148,13 @@ def _validate_tls_options(mode: str, ca: str, cert: str, key: str) -> "TlsOption
     return TlsOptions(**found.model_dump())
 
 
-def _describe_refusal(name: str, error: KingbusError) -> "SettingCheckResult":
+def _describe_refusal(name: str, error: KingbusError) -> SettingCheckResult:
     from kingbus.source.choice.advice import VERDICT_ERROR, SettingCheckResult
 
     return SettingCheckResult(name=name, value="", verdict=VERDICT_ERROR, problem=str(error), hint=error.hint)
 
 
-def _print_check_results(address: str, checks: "list[SettingCheckResult]", *, is_fit: bool) -> None:
+def _print_check_results(address: str, checks: list[SettingCheckResult], *, is_fit: bool) -> None:
     """Print the output of `kingbus source check`: first whether the server can be used as the source, and then each
     checked setting with any problem and its solution.
     """

@@ -162,7 +162,7 @@ def set_source(
         print_stderr(f"kingbus: warning: {warning}")
 
 
-def _store_source_settings(api: "AdminClient", channel: str, body: ChangeStoredSource) -> str:
+def _store_source_settings(api: AdminClient, channel: str, body: ChangeStoredSource) -> str:
     from kingbus.admin.api.client import AdminApiError
 
     try:

@@ -286,8 +286,8 @@ def failover(
 
 
 def _warn_before_switch(
-    member: ClusterConnection, request: FailoverRequest, options: "PromotionOptions | None"
-) -> "PromotionOptions | None":
+    member: ClusterConnection, request: FailoverRequest, options: PromotionOptions | None
+) -> PromotionOptions | None:
     """Print what readers and applications would miss. Return the options with what was read of the source.
 
     A slow or missing answer must not hold up the switch.
@@ -320,7 +320,7 @@ def _build_promotion_options(
     listeners: list[str],
     attach: str,
     seconds: float,
-) -> "PromotionOptions":
+) -> PromotionOptions:
     if not request.candidate_address:
         raise UsageError(
             f"{option} needs --to, so that repeating the command promotes the same server",
@@ -339,7 +339,7 @@ def _build_promotion_options(
     )
 
 
-def _carry_options_into_advice(text: str, options: "PromotionOptions", given: list[str]) -> str:
+def _carry_options_into_advice(text: str, options: PromotionOptions, given: list[str]) -> str:
     """Add this promotion's options, which a node does not know, to its advice to repeat the failover and accept a risk.
 
     `given` has the options whose text is not kept in `options`.
@@ -371,7 +371,7 @@ def _carry_options_into_advice(text: str, options: "PromotionOptions", given: li
 
 
 def _run_promotion(
-    member: ClusterConnection, options: "PromotionOptions", given: list[str], *, as_json: bool
+    member: ClusterConnection, options: PromotionOptions, given: list[str], *, as_json: bool
 ) -> FailoverData:
     from kingbus.procedures.loop import SourceSwitchTimeoutError
     from kingbus.procedures.promotion.runner import Promotion

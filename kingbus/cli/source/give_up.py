@@ -94,7 +94,7 @@ def _rewrite_gtids_for_binlog_search(text: str) -> str:
     )
 
 
-def _print_lost_transactions(api: "AdminClient", channel: str, gtids: str) -> None:
+def _print_lost_transactions(api: AdminClient, channel: str, gtids: str) -> None:
     from kingbus.procedures.mistakes.finding import search_binlog
 
     lines: list[dict[str, Any]] = []
@@ -119,7 +119,7 @@ def _print_lost_transactions(api: "AdminClient", channel: str, gtids: str) -> No
         )
 
 
-def _describe_transaction_changes(api: "AdminClient", channel: str, found: dict[str, Any]) -> list[str]:
+def _describe_transaction_changes(api: AdminClient, channel: str, found: dict[str, Any]) -> list[str]:
     """Return lines that show a transaction's statement and its first changed rows."""
     from kingbus.admin.api.client import AdminApiError
 
@@ -145,7 +145,7 @@ def _describe_transaction_changes(api: "AdminClient", channel: str, found: dict[
     return lines + rows
 
 
-def _describe_other_statement(events: Sequence["EventData"], end: int) -> list[str]:
+def _describe_other_statement(events: Sequence[EventData], end: int) -> list[str]:
     """Show the statement of a transaction without a change of its own, such as an XA ROLLBACK."""
     texts = [each["info"] for each in events if each["event_type"] == "Query" and each["end_position"] <= end]
     return [

@@ -67,7 +67,7 @@ def build_operator_account(
     servers: Iterable[str] | None,
     reads_stdin: bool = False,
     seconds: float = 10.0,
-) -> "OperatorAccount":
+) -> OperatorAccount:
     """Build the login of --as. On a terminal, ask for a password that is needed and was not given.
 
     `servers` have `seconds` to tell whether one is needed; with None, nobody is ever asked. `reads_stdin` says that
@@ -104,7 +104,7 @@ def iter_recorded_servers(admin: str, token_file: Path | None, channel: str | No
         yield from filter(None, dict.fromkeys([source["current_addr"] or source["mysql_addr"], *others]))
 
 
-def read_replica_user_credentials(user: str) -> "tuple[str, Secret] | None":
+def read_replica_user_credentials(user: str) -> tuple[str, Secret] | None:
     from kingbus.security.secrets import Secret
 
     if not user:
@@ -115,7 +115,7 @@ def read_replica_user_credentials(user: str) -> "tuple[str, Secret] | None":
     return user, Secret(found)
 
 
-def parse_address_option(option: str, text: str) -> "Address":
+def parse_address_option(option: str, text: str) -> Address:
     from kingbus.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address
 
     try:

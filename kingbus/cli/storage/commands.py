@@ -95,7 +95,7 @@ def verify(
         print_stdout(f"the database matches the log up to index {applied}")
 
 
-def _verify_index_matches_raft_log(directory: "DataDirectory", keys: Any) -> tuple[int | None, str]:
+def _verify_index_matches_raft_log(directory: DataDirectory, keys: Any) -> tuple[int | None, str]:
     """Check that a stopped node's index database matches its Raft log. Raises StateDatabaseMismatchError if not.
 
     Return the last Raft index applied to the database (None if there is no database), and a message if the check had to
@@ -135,7 +135,7 @@ def _verify_index_matches_raft_log(directory: "DataDirectory", keys: Any) -> tup
         log.close()
 
 
-def _verify_raft_log_records(log: Path, keys: Any) -> "VerifyProgress":
+def _verify_raft_log_records(log: Path, keys: Any) -> VerifyProgress:
     """Verify every record in the Raft log's files while showing a progress bar. Return the last progress report, which
     has the totals and any corruption found.
     """

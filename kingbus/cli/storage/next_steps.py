@@ -70,7 +70,7 @@ def after_site_recovery(name: str) -> Iterator[str]:
     yield _RUN_DOCTOR_STEP
 
 
-def after_restore(config: "Config", file: Path, last_source: str) -> Iterator[str]:
+def after_restore(config: Config, file: Path, last_source: str) -> Iterator[str]:
     """List what the archive does not store. The source and semi-sync come early, because commits may wait for them."""
     own = f"--config {quote_shell_word(file)}"
     yield f"start {config.name}: `kingbus run {own}`, or its service"

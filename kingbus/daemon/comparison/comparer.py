@@ -183,7 +183,7 @@ class LogComparer:
         except HelloRefusedError:
             # The member may need the log to accept this node's certificate again, or the other way round.
             pass
-        except (TransportError, DecodeError, trio.TooSlowError):
+        except TransportError, DecodeError, trio.TooSlowError:
             if self._serves and member_id not in self._node.cluster:
                 # It was added in the other log only, so no removal will ever end the difference.
                 self._record(member_id, None)
@@ -308,7 +308,7 @@ class LogComparer:
     def _load(self) -> dict[int, LogDifference]:
         try:
             record = LogDifferences.FromString((self._directory.path / LOG_DIFFERENCES_FILE).read_bytes())
-        except (OSError, DecodeError):
+        except OSError, DecodeError:
             return {}
         # `storage recover` gives the cluster a new id, and so makes this log the right one.
         return dict(record.members) if record.cluster_id == self._node.cluster.cluster_id else {}

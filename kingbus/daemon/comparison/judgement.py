@@ -11,7 +11,7 @@ from kingbus.pb.peer_pb2 import LogDifference, LogSummary
 from kingbus.transport.hello import logs_differ
 
 
-def find_difference(own: LogSummary, other: LogSummary) -> "LogDifference.Kind.ValueType":
+def find_difference(own: LogSummary, other: LogSummary) -> LogDifference.Kind.ValueType:
     """Return what proves that the logs differ, or NONE. `own` must have been taken before `other`."""
     if logs_differ(own.log_id, other.log_id):
         return LogDifference.ID

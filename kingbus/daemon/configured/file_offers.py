@@ -158,7 +158,7 @@ class FileOffers:
             subject, sent = json.loads(body)
             statement = sent and Statement.decode(sent, await self._keys.wait_for_cluster_key())
             standing = self.changes.take_offer(caller, subject, statement)
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             standing = Standing(obstacle="the leader cannot read it")
         except KingbusError as error:
             standing = Standing(obstacle=error.explain())

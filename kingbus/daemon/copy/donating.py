@@ -218,7 +218,7 @@ def _parse_request_body(body: bytes, **types: type) -> dict[str, Any]:
     """
     try:
         fields = dict(json.loads(body))
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         fields = {}
     for name, kind in types.items():
         if type(fields.get(name)) is not kind or (kind is int and fields[name] < 0):

@@ -97,7 +97,7 @@ async def join_unless_member(
         await _run_in_abandonable_thread(_verify_node_can_start, config, directory)
         try:
             members = await _request_membership(joining, config, directory, listens=listens, key_id=key_id)
-        except (AdminApiError, JoinRequestFailedError):
+        except AdminApiError, JoinRequestFailedError:
             # The join was refused. After `kingbus member replace`, that is expected if the node is started with its
             # original command, whose join token is already used. So wait for the cluster to connect to this node and
             # invite it.

@@ -35,7 +35,7 @@ class NodeOptions:
     credentials: Credentials
     is_standalone: bool = False
     peer_listen_address: Address | None = None
-    join_arguments: "JoinArguments | None" = None
+    join_arguments: JoinArguments | None = None
     config_file: Path | None = None
     """The file that `config` was read from, for commands in advice."""
     names_listen_address: bool = False
@@ -47,7 +47,7 @@ class StartRefusedError(KingbusError):
 
 
 def options_of(
-    config: Config, *, standalone: bool = False, joining: "JoinArguments | None" = None, file: Path | None = None
+    config: Config, *, standalone: bool = False, joining: JoinArguments | None = None, file: Path | None = None
 ) -> NodeOptions:
     """Build the options of a process, reading the credentials from files and the environment.
 

@@ -34,7 +34,7 @@ class BoundNodeSockets:
     metrics: BoundPort
 
     @contextmanager
-    def duplicate_sockets(self) -> Iterator["BoundNodeSockets"]:
+    def duplicate_sockets(self) -> Iterator[BoundNodeSockets]:
         """Yield duplicates of the bound sockets, so that the node can close them for an internal restart without losing
         its ports.
 

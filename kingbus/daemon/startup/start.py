@@ -96,7 +96,7 @@ class OpenedNode:
     log_decryption_keys: LogEncryptionKeyring
     """All keys that this node has for decrypting Raft log files, even keys that none of its current files needs."""
     relay_state_machine: RelayStateMachine
-    archive: "EncryptingStore | None"
+    archive: EncryptingStore | None
     starts_as_trial_restore: bool
     """Whether this cluster starts as a test copy that may run beside the original cluster. That is the case if it was
     restored from an archive other than the archive in its own configuration.
@@ -347,7 +347,7 @@ def _open_index_database(config: Config, directory: DataDirectory, ballast: Disk
     return StateStore.open(directory.rocksdb_path, disk_bytes=share, ballast=ballast)
 
 
-def _open_archive(options: NodeOptions) -> "EncryptingStore":
+def _open_archive(options: NodeOptions) -> EncryptingStore:
     # Import the archive's modules here, so that a node without an archive never loads them.
     from kingbus.daemon.startup.archive import create_archive_store
 

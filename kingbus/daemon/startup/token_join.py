@@ -99,7 +99,7 @@ class JoinDiscoveryReply:
                 peer_urls=tuple(map(str, reply["peer_urls"])),
                 address=reply["address"],
             )
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             raise AdminApiError(f"{api.url} did not answer like a kingbus admin API") from None
 
     def verified(self, token: TokenText) -> Self:

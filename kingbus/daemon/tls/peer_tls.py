@@ -76,7 +76,7 @@ class PeerTlsConnector:
         is_required: Callable[[], bool] = lambda: False,
         newcomers: Callable[[], Collection[int]] = frozenset,
         is_plain: bool = False,
-        files: "PeerCertificateFiles | None" = None,
+        files: PeerCertificateFiles | None = None,
     ) -> None:
         self._identity = identity
         self._secret = secret
@@ -228,7 +228,7 @@ class PeerTlsConnector:
         self.seen = seen
         return True
 
-    def _contexts(self) -> "_PeerTlsContexts":
+    def _contexts(self) -> _PeerTlsContexts:
         trust, now = self._current_authorities(), datetime.now(UTC)
         made = self._made
         if made is None or made.trust != trust or made.is_renewal_due(now):

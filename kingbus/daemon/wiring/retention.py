@@ -120,7 +120,7 @@ class RetentionComponents:
 
 def _build_archiving(
     opened: OpenedNode, consensus: ConsensusComponents, channels: AllChannelsView, proven_time: Callable[[], float]
-) -> "ArchiveComponents | None":
+) -> ArchiveComponents | None:
     section = opened.options.config.archive
     if opened.archive is None or section is None:
         return None

@@ -129,12 +129,12 @@ class Finding:
         keys = ("code", "severity", "subject", "text", "action")
         return {key: str(getattr(self, key)) for key in keys}
 
-    def with_action(self, action: str, effect: Effect, advice: str = "") -> "Finding":
+    def with_action(self, action: str, effect: Effect, advice: str = "") -> Finding:
         """Return a copy with another remedy, which offers neither to erase nor to promote as an alternative."""
         advice = advice or quote_command(action)
         return replace(self, action=action, advice=advice, effect=effect, advice_erases=False, remedies=())
 
-    def with_channel_name(self, channel: str) -> "Finding":
+    def with_channel_name(self, channel: str) -> Finding:
         """Return a copy of this problem for a named replication channel: its suggested commands get `--channel`, and
         its headline names the channel.
         """
@@ -147,7 +147,7 @@ class Finding:
             headline=self.headline and f"channel {channel}: {self.headline}",
         )
 
-    def copy_with_connection_options(self, **options: str) -> "Finding":
+    def copy_with_connection_options(self, **options: str) -> Finding:
         """Return a copy of this problem in which each suggested kingbus command has the connection `options`, such as
         `--admin`, so that it can be pasted and run.
 
@@ -167,7 +167,7 @@ class Finding:
                 return complete(command)
             # If a suggested command cannot be split into shell words, leave it without the added options. The text may
             # come from another node, so it may be malformed.
-            except (ValueError, IndexError):
+            except ValueError, IndexError:
                 return command
 
         def add_options_to_quoted_commands(text: str) -> str:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import replace
 from http import HTTPStatus
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import EditInstance
@@ -71,10 +71,8 @@ THIRD_PARTY_TOOLS_NOTE: Final = (
 )
 _ER_LOCK_WAIT_TIMEOUT: Final = 1205
 
-_T = TypeVar("_T")
 
-
-def _outwait_obstacles(check: Callable[[], _T]) -> _T:
+def _outwait_obstacles[T](check: Callable[[], T]) -> T:
     """Repeat `check` for a while if it fails for a cause that may pass by itself."""
     deadline = time.monotonic() + CHECK_RETRY_SECONDS_MAX
     while True:
@@ -284,7 +282,7 @@ class InstanceAddRun:
                 f"promoted, run: {self._wish.command} --no-promote",
             )
 
-    def _connect_to_source(self) -> "closing[AdminServerConnection]":
+    def _connect_to_source(self) -> closing[AdminServerConnection]:
         return closing(self._options.account.create_server_connection(self._relay.state().source, login_seconds=3.0))
 
     def _find_working_relay_endpoint(

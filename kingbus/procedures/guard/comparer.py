@@ -101,7 +101,7 @@ class Comparer:
                     record.likeness = replace(record.likeness, account_gaps="")
                 else:
                     record.likeness = self._add_account_gaps(record.likeness, primary, candidate)
-        except (KingbusError, ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
+        except KingbusError, ArithmeticError, AttributeError, LookupError, TypeError, ValueError:
             # An odd answer must not stop the guard. Back off, because each query that hangs keeps a connection.
             pause, record.retry_seconds = record.retry_seconds, min(2 * record.retry_seconds, _RETRY_SECONDS_MAX)
         else:

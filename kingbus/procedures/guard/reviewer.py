@@ -49,7 +49,7 @@ class Reviewer:
         review = replace(self._review, former=self._seen, reachable=reachable, keeps_reading=differs)
         try:
             found = review.run(source, identity)
-        except (KingbusError, ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
+        except KingbusError, ArithmeticError, AttributeError, LookupError, TypeError, ValueError:
             # An odd answer must not stop the guard. Back off, because each query that hangs keeps a connection.
             self._due_at = time.monotonic() + self._retry_seconds
             self._retry_seconds = min(2 * self._retry_seconds, _RETRY_SECONDS_MAX)

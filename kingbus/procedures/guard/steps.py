@@ -145,7 +145,7 @@ class GuardStepExecutor:
             return False
         try:
             self._perform_action(do, view, entry, facts)
-        except (ServerConnectionLostError, ServerBusyError):
+        except ServerConnectionLostError, ServerBusyError:
             return False
         except KingbusError as error:
             if isinstance(error, ServerRefusedError) and error.is_full:

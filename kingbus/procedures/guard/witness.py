@@ -59,7 +59,7 @@ class SemiSyncEvidence:
 
     def updated_with_poll_result(
         self, facts: DatabaseServerFacts, now: float, *, asked_at: float, has_notice: bool
-    ) -> "SemiSyncEvidence":
+    ) -> SemiSyncEvidence:
         """Add a poll of the source. `has_notice` means that `kingbus source semi-sync off` is running there."""
         holds = facts.semi_sync is not None and facts.semi_sync.makes_commits_wait_for_ack
         if has_notice or (facts.is_writable and not holds):
@@ -71,11 +71,11 @@ class SemiSyncEvidence:
             return replace(self._extended(asked_at, now), started=facts.started)
         return self
 
-    def updated_with_refused_connection(self, now: float, *, asked_at: float) -> "SemiSyncEvidence":
+    def updated_with_refused_connection(self, now: float, *, asked_at: float) -> SemiSyncEvidence:
         """Add a refused TCP connection. A server that is down confirms no commits, but that closes no earlier gap."""
         return self._extended(asked_at, now) if self._was_source_watched_continuously(now) else self
 
-    def updated_with_safe_view(self, now: float, *, asked_at: float) -> "SemiSyncEvidence":
+    def updated_with_safe_view(self, now: float, *, asked_at: float) -> SemiSyncEvidence:
         """Add an answer of the leader for which `assess` has said SAFE.
 
         The relay was up, so `kingbus source semi-sync off` would have told it directly.
@@ -100,7 +100,7 @@ class SemiSyncEvidence:
             return CommitSafety.UNKNOWN, SOURCE_NOT_MONITORED_REASON
         return CommitSafety.UNKNOWN, SOURCE_NEVER_SEEN_REASON
 
-    def reset_as_safe(self, asked_at: float) -> "SemiSyncEvidence":
+    def reset_as_safe(self, asked_at: float) -> SemiSyncEvidence:
         """Forget what was seen, once the relay's own record covers the time up to `asked_at`."""
         return replace(self, safe_until=asked_at, seen="")
 
@@ -123,7 +123,7 @@ class SemiSyncEvidence:
         has_gap = bool(self.safe_until) and not self._was_source_watched_continuously(now)
         return bool(self.seen) or has_gap
 
-    def _extended(self, asked_at: float, now: float) -> "SemiSyncEvidence":
+    def _extended(self, asked_at: float, now: float) -> SemiSyncEvidence:
         # Another thread may have had a later answer. A time after `now` shows that the clock was set back.
         return self if asked_at < self.safe_until <= now else replace(self, safe_until=asked_at)
 

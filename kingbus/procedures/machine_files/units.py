@@ -35,7 +35,7 @@ class Service:
     def list_words(self, key: str) -> list[str]:
         return [word for value in self.values.get(key, ()) for word in value.split()]
 
-    def outlasts(self, other: "Service") -> bool:
+    def outlasts(self, other: Service) -> bool:
         """Tell whether a shutdown stops `other` before this service."""
         return bool(other.names & {*self.list_words("Before")} or self.names & {*other.list_words("After")})
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import wait
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus.background import run_in_daemon_thread
 from kingbus.procedures.shared.observations import OldSourceReachability, OldSourceState
@@ -17,7 +17,6 @@ from kingbus.servers.errors import ServerConnectionLostError
 from kingbus.servers.facts import DatabaseServerFacts
 
 ANSWER_SECONDS_MAX: Final = 3.0
-_T = TypeVar("_T")
 
 
 class HalfPromotedSource(OldSourceController):
@@ -41,7 +40,7 @@ class HalfPromotedSource(OldSourceController):
     def _probe_server(self) -> OldSourceState:
         return self.fetch_server_state(candidate="") if self._has_hung else super()._probe_server()
 
-    def _run_bounded(self, work: Callable[[], _T]) -> _T:
+    def _run_bounded[T](self, work: Callable[[], T]) -> T:
         """Return the result of `work`, which uses the server. Raises ServerConnectionLostError if it hangs."""
         if not self._has_hung:
             result = run_in_daemon_thread(work)

@@ -231,7 +231,7 @@ class Promotion:
                 self._run_steps_until_deadline()
         except ConcurrentPromotionError:
             raise
-        except (KingbusError, KeyboardInterrupt):
+        except KingbusError, KeyboardInterrupt:
             self.notes = self._call_off_after_failure()
             raise
         finally:

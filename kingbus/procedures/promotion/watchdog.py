@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import wait
 from contextlib import contextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus.background import run_in_daemon_thread
 from kingbus.errors import KingbusError
@@ -18,7 +18,6 @@ from kingbus.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.servers.wire.driver import DriverConnection
 
 _CHECK_SECONDS: Final = 0.1
-_T = TypeVar("_T")
 
 
 class OverdueError(KingbusError):
@@ -30,7 +29,7 @@ def seconds_for_name_servers() -> float:
     return FIRST_WAIT_SECONDS_MAX if resolver.troubles(lasting=SLOW_SECONDS) else 0.0
 
 
-def wait_unless_overdue(work: Callable[[], _T], is_overdue: Callable[[], bool], what: str) -> _T:
+def wait_unless_overdue[T](work: Callable[[], T], is_overdue: Callable[[], bool], what: str) -> T:
     """Return the result of `work`, or leave it running in its thread and raise OverdueError."""
     result = run_in_daemon_thread(work)
     while not wait([result], timeout=_CHECK_SECONDS).done:

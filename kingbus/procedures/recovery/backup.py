@@ -264,7 +264,7 @@ def _add_gtids_from_slave_info(found: BackupContents | None, file: Path) -> Back
 def _parse_mysql_shell_metadata(text: str) -> BackupContents | None:
     try:
         metadata = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if not isinstance(metadata.get("gtidExecuted"), str):
         return None

@@ -164,7 +164,7 @@ class BinlogRowSampler(TransactionReader):
         try:
             decoder = self._decoders.decoder_for_table_map(table, table_map)
             (rows,) = decoder.decode_row_events([event])
-        except (NotReproducibleInSqlError, MalformedEventError):
+        except NotReproducibleInSqlError, MalformedEventError:
             self._exclude_table_from_sample(table)
             return
         names = [column.name.lower() for column in decoder.columns]

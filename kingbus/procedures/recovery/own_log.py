@@ -61,7 +61,7 @@ def changed_no_application_data(
                     schemas = [table.schema for table in statement.tables]
             if kind == EventType.TRANSACTION_PAYLOAD or not set(schemas) <= set(SYSTEM_SCHEMAS):
                 return False
-    except (ServerError, MalformedEventError):
+    except ServerError, MalformedEventError:
         return False
     return not left
 
@@ -81,7 +81,7 @@ def gtids_only_emptied_memory_tables(
             if kind not in QUERY_EVENT_TYPES or not _statement_empties_table(_parse_query_event(event), in_memory):
                 return False
             left -= 1
-    except (ServerError, MalformedEventError):
+    except ServerError, MalformedEventError:
         return False
     return not left
 

@@ -6,7 +6,7 @@ This module makes no decisions, and hides the differences between MySQL and Mari
 
 import time
 from collections.abc import Callable, Iterable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MYSQL, MariadbGtidPosition
@@ -74,7 +74,6 @@ instead of ignoring some errors.
 _SYSTEM_SCHEMAS_SQL: Final = ", ".join(map(quoted, SYSTEM_SCHEMAS))
 
 _USER_TABLES_SQL: Final = f"tables WHERE table_schema NOT IN ({_SYSTEM_SCHEMAS_SQL})"
-_T = TypeVar("_T")
 
 
 class RestoredServer:
@@ -363,7 +362,7 @@ class RestoredServer:
 
         try:
             return _call_translating_server_errors(look)
-        except (UndoRefusedError, NotReproducibleInSqlError):
+        except UndoRefusedError, NotReproducibleInSqlError:
             return None
 
     def clear_definition_cache(self) -> None:
@@ -512,7 +511,7 @@ class _StatementRefusedError(RestoredServerError):
         self.is_unsupported = error.is_unsupported_feature
 
 
-def _call_translating_server_errors(run: Callable[[], _T]) -> _T:
+def _call_translating_server_errors[T](run: Callable[[], T]) -> T:
     try:
         return run()
     except ServerConnectionLostError as error:

@@ -137,7 +137,7 @@ class RelayReplicationSetup:
             if not any(e.name == name and e.receives == "Yes" for e in server.replica_status()):
                 self._stop_again(server, state)
             raise KingbusError(f"{server.address} does not replicate yet: {error}") from error
-        except (KingbusError, KeyboardInterrupt):
+        except KingbusError, KeyboardInterrupt:
             self._stop_again(server, state)
             raise
 

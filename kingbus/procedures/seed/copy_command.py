@@ -137,7 +137,7 @@ def run_copy_command(command: str, environment: Mapping[str, str]) -> int:
     return subprocess.call(command, shell=True, env=environment)  # noqa: S602
 
 
-def _run_shell(*words: str) -> "subprocess.CompletedProcess[str]":
+def _run_shell(*words: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         ["/bin/sh", *words], capture_output=True, text=True, errors="replace", timeout=_SHELL_SECONDS_MAX, check=False
     )

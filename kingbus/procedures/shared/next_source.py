@@ -54,7 +54,7 @@ class FailoverRequest:
             body["promotion"] = self.promotion_id
         return body
 
-    def compare_candidate_with_relay(self, api: "AdminClient", *, ignores_old_source: bool = False) -> CandidateData:
+    def compare_candidate_with_relay(self, api: AdminClient, *, ignores_old_source: bool = False) -> CandidateData:
         """Ask the relay to compare the transactions of the prospective new source with its own binlog, and return its
         verdict on whether that server can become the source.
         """
@@ -72,7 +72,7 @@ class FailoverRequest:
         )
         return found
 
-    def switch_relay_to_candidate(self, api: "AdminClient", *, is_repeatable: bool = False) -> FailoverData:
+    def switch_relay_to_candidate(self, api: AdminClient, *, is_repeatable: bool = False) -> FailoverData:
         """Ask the relay to replicate from the candidate server instead of its current source. With `is_repeatable`, the
         call also succeeds if the candidate is already the source.
         """

@@ -48,7 +48,7 @@ class SettingsBeforeFence:
     persisted: str
 
     @classmethod
-    def from_server_facts(cls, server: DatabaseServerFacts) -> "SettingsBeforeFence":
+    def from_server_facts(cls, server: DatabaseServerFacts) -> SettingsBeforeFence:
         scheduler = {"event_scheduler"} if server.runs_events else set()
         were_on = server.guards | scheduler
         return cls(address=server.address, were_on=were_on, persisted=server.persisted_guard)

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.admin.api.codes import SEARCHING, SOURCE_BEHIND
@@ -12,16 +12,15 @@ from kingbus.procedures.member import ClusterConnection, prepare_retry_of_failed
 LEADERLESS_SECONDS_MAX: Final = 60.0
 """How long a search waits for the next leader, which begins it again."""
 _PAUSE_SECONDS: Final = 0.5
-_T = TypeVar("_T")
 
 
-def repeat_while_searching(
+def repeat_while_searching[T](
     member: ClusterConnection,
-    ask: Callable[[AdminClient, bool], _T],
+    ask: Callable[[AdminClient, bool], T],
     report: Callable[[str], None],
     *,
     catch_up_seconds: float = 0.0,
-) -> _T:
+) -> T:
     """Return the reply to `ask`, whose second argument says whether it is a repetition.
 
     A server that is behind gets `catch_up_seconds`. Raises SourceSwitchTimeoutError after those, or AdminApiError.

@@ -140,7 +140,7 @@ class TransactionUndoRunner:
         if not options.applies_changes:
             try:
                 self._perform_dry_run(bar)
-            except (UndoRefusedError, ServerRefusedError):
+            except UndoRefusedError, ServerRefusedError:
                 # Check for a concurrent ALTER TABLE before passing the error on, because the ALTER TABLE would be the
                 # real cause.
                 self._check_definitions_unchanged()

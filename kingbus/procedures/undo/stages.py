@@ -357,7 +357,7 @@ class UndoSqlBuilder:
             text = f"CONVERT({literal} USING {charset})" if literal.startswith("X'") else literal
             return f"{text} AS c{at}"
 
-        row = ", ".join(map(value, literals, self._logged.named))
+        row = ", ".join(map(value, literals, self._logged.named, strict=False))
         return f"SELECT {self._row_label_sql('x')} FROM (SELECT {row}) x"
 
     def count_deleted_rows_matching_sql(self, table: str, condition: str) -> str:

@@ -41,7 +41,7 @@ class Column:
     virtual_expression: str = field(default="", compare=False)
 
     @classmethod
-    def from_information_schema_row(cls, row: Mapping[str, Any]) -> "Column":
+    def from_information_schema_row(cls, row: Mapping[str, Any]) -> Column:
         """Build a column definition from a row of `information_schema.columns`."""
         kind, declared = (
             row[name].replace("geomcollection", "geometrycollection") for name in ("DATA_TYPE", "COLUMN_TYPE")
@@ -87,7 +87,7 @@ class ComparedTableDefinition:
     """Whether the table is system-versioned, and hides its columns `row_start` and `row_end`."""
     is_versioned_by_transaction: bool = False
 
-    def list_common_indexes(self, other: "ComparedTableDefinition") -> list[Index]:
+    def list_common_indexes(self, other: ComparedTableDefinition) -> list[Index]:
         """List the indexes that this table has on both compared servers, each with only the sort columns that both
         servers can use.
 
@@ -100,7 +100,7 @@ class ComparedTableDefinition:
             if replace(own, sort_columns=twin.sort_columns) == twin
         ]
 
-    def describe_column_differences(self, other: "ComparedTableDefinition") -> str:
+    def describe_column_differences(self, other: ComparedTableDefinition) -> str:
         """Describe how this table's columns differ from the other table's, or return "" if they match."""
         if self.kind != other.kind:
             return f"the table's type is {self.kind} instead of {other.kind}"

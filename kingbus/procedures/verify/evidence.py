@@ -7,7 +7,7 @@ value changes between two reads, both values existed at the same GTID position, 
 
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Generic, TypeAlias, TypeVar
+from typing import Final
 
 SAMPLES_TO_PROVE_DIFFERENCE: Final = 24
 """The number of repeated reads of both servers after which a value that never matched counts as different. A value that
@@ -16,8 +16,7 @@ merely goes back and forth is unlikely to differ this often at random moments.
 _IDLE_SOURCE_SAMPLE_WEIGHT: Final = 8
 _REMEMBERED_VALUES_MAX: Final = 500
 
-_K = TypeVar("_K", bound=Hashable)
-ValuesByRowKey: TypeAlias = Mapping[_K, Sequence[Hashable]]
+type ValuesByRowKey[K] = Mapping[K, Sequence[Hashable]]
 """The column values or checksums that one of the two compared servers returned, keyed by the row's key."""
 
 
@@ -64,7 +63,7 @@ class _ColumnValueHistory:
         return not self.has_shown_equal_values and (is_constant or self.mismatches >= SAMPLES_TO_PROVE_DIFFERENCE)
 
 
-class RowDifferenceEvidence(Generic[_K]):
+class RowDifferenceEvidence[K: Hashable]:
     """Collects repeated reads of rows that looked different, and decides whether they really differ.
 
     Each column is judged separately, so a busy counter cannot hide a wrong value in the same row.
@@ -74,16 +73,16 @@ class RowDifferenceEvidence(Generic[_K]):
     passes through the same values as a correct counter, so only a match at a common position counts.
     """
 
-    def __init__(self, keys: Iterable[_K], width: int, *, logs_rows: bool) -> None:
+    def __init__(self, keys: Iterable[K], width: int, *, logs_rows: bool) -> None:
         self._logs_rows = logs_rows
         self._weight = 0
         self.undecided = {key: {at: _ColumnValueHistory() for at in range(width)} for key in keys}
-        self.different: dict[_K, list[int]] = {}
+        self.different: dict[K, list[int]] = {}
         """The indexes of the differing columns of each row that is known to differ."""
-        self.absent_at: dict[_K, int] = {}
+        self.absent_at: dict[K, int] = {}
         """For a row that only one server has, the index (0 or 1) of the server that lacks the row."""
 
-    def add_sample(self, rows: Sequence[ValuesByRowKey[_K]], *, is_quiet: bool) -> None:
+    def add_sample(self, rows: Sequence[ValuesByRowKey[K]], *, is_quiet: bool) -> None:
         """Add one read of the undecided rows from both compared servers, taken after both had caught up with the
         source, and decide any row that is now proven equal or different. `is_quiet` means that the source committed
         nothing during the read.
@@ -103,7 +102,7 @@ class RowDifferenceEvidence(Generic[_K]):
             if not cells or (wrong and self._weight >= SAMPLES_TO_PROVE_DIFFERENCE):
                 self._record_row_verdict(rows, key, wrong)
 
-    def add_unsynchronized_read(self, rows: Sequence[ValuesByRowKey[_K]]) -> None:
+    def add_unsynchronized_read(self, rows: Sequence[ValuesByRowKey[K]]) -> None:
         """Add one read of the undecided rows from both compared servers, taken without waiting for replication. With
         row-based logging, such a read can prove a column equal, but it never proves a difference.
         """
@@ -113,14 +112,14 @@ class RowDifferenceEvidence(Generic[_K]):
                 if self._logs_rows and cell.has_shown_equal_values:
                     del cells[at]
 
-    def add_locked_read(self, rows: Sequence[ValuesByRowKey[_K]], key: _K) -> None:
+    def add_locked_read(self, rows: Sequence[ValuesByRowKey[K]], key: K) -> None:
         """Decide whether the row `key` differs between the two servers from a single read, which is conclusive because
         the row was locked on the source meanwhile.
         """
         pairs = {at: _values_at_both_servers(rows, key, at) for at in self.undecided[key]}
         self._record_row_verdict(rows, key, [at for at, (own, other) in pairs.items() if own != other])
 
-    def _record_row_verdict(self, rows: Sequence[ValuesByRowKey[_K]], key: _K, wrong: list[int]) -> None:
+    def _record_row_verdict(self, rows: Sequence[ValuesByRowKey[K]], key: K, wrong: list[int]) -> None:
         del self.undecided[key]
         if wrong:
             self.different[key] = wrong
@@ -128,6 +127,8 @@ class RowDifferenceEvidence(Generic[_K]):
                 self.absent_at[key] = int(key in rows[0])
 
 
-def _values_at_both_servers(rows: Sequence[ValuesByRowKey[_K]], key: _K, at: int) -> tuple[Hashable, Hashable]:
+def _values_at_both_servers[K: Hashable](
+    rows: Sequence[ValuesByRowKey[K]], key: K, at: int
+) -> tuple[Hashable, Hashable]:
     own, other = (each[key][at] if key in each else None for each in rows)
     return own, other

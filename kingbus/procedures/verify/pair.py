@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
@@ -55,7 +55,6 @@ _WAITING_SESSIONS_SQL: Final = (
     " metadata lock', 'Waiting for table level lock', 'Waiting for table flush')"
 )
 
-_T = TypeVar("_T")
 QueryResultRows: TypeAlias = list[tuple[Any, ...]]
 
 
@@ -135,9 +134,9 @@ class ComparedServerPair:
         self.run_seconds = time.monotonic() - begun
         return [each.result() for each in reads]
 
-    def read_after_catch_up(
-        self, read: Callable[[], _T], meanwhile: Callable[[], None] | None = None
-    ) -> tuple[_T, bool]:
+    def read_after_catch_up[T](
+        self, read: Callable[[], T], meanwhile: Callable[[], None] | None = None
+    ) -> tuple[T, bool]:
         """Wait until both compared servers have applied all of the source's transactions, and then call `read`. Return
         its result, and whether the source has committed nothing since the wait began.
         """
@@ -145,7 +144,7 @@ class ComparedServerPair:
         found = read()
         return found, self._read_source_gtids() == position
 
-    def read_with_occasional_catch_up(self, read: Callable[[], _T]) -> tuple[_T, bool]:
+    def read_with_occasional_catch_up[T](self, read: Callable[[], T]) -> tuple[T, bool]:
         """Call `read` to query both compared servers, like `read_after_catch_up`, but wait for a lagging replica only
         about once a second, which is faster.
 

@@ -158,7 +158,7 @@ class ChecksumQueryBuilder:
     def column_hashes_query(self, keys: Iterable[IndexKeyValues]) -> str:
         """Build a query for the key and a hash of each column, for the rows with these keys."""
         hashes = ", ".join(_hash_columns_sql([column]) for column in self.columns)
-        rows = " OR ".join(" AND ".join(map(_column_equals_sql, self.key, key)) for key in keys)
+        rows = " OR ".join(" AND ".join(map(_column_equals_sql, self.key, key, strict=False)) for key in keys)
         return f"SELECT {_select_key_values_sql(self.key)}, {hashes} FROM {self._by_key} WHERE {rows}"  # noqa: S608
 
     def format_key_as_condition(self, key: IndexKeyValues) -> str:
@@ -251,7 +251,7 @@ def _key_range_condition(columns: Sequence[Column], key: IndexKeyValues, sign: s
     """Build an SQL condition for the rows that come after `key` in index order if `sign` is `>`, or up to and including
     `key` if `sign` is `<`.
     """
-    same = list(map(_column_equals_sql, columns, key))
+    same = list(map(_column_equals_sql, columns, key, strict=False))
     cases = [
         " AND ".join([*same[:at], _strict_comparison_sql(column, key[at], sign)]) for at, column in enumerate(columns)
     ]

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from kingbus.errors import KingbusError
 from kingbus.procedures.progress import ProgressBarUpdate
@@ -51,7 +51,6 @@ _LOCKED_ROWS_MAX: Final = 2000
 _QUERY_INTERRUPTED_ERROR_CODE: Final = 1317
 _REMOTE_ENGINES: Final = frozenset(("FEDERATED", "CONNECT", "SPIDER", "SPHINX"))
 
-_T = TypeVar("_T")
 _RowValuesByKey = dict[IndexKeyValues, tuple[Any, ...]]
 
 
@@ -165,7 +164,7 @@ class TableComparison:
         return outcome == "reached"
 
     def _read_both_table_definitions(self) -> list[ComparedTableDefinition | None]:
-        return list(map(read_table_definition, self._pair.servers, self._names))
+        return list(map(read_table_definition, self._pair.servers, self._names, strict=False))
 
     def _read_definitions_ruling_out_lag(self) -> list[ComparedTableDefinition | None]:
         """Read the table's definition from both servers and return both definitions. If they differ, read again until
@@ -394,7 +393,7 @@ def _natural_sort_key(key: IndexKeyValues) -> list[tuple[int, str]]:
     return [(len(value or ""), value or "") for value in key]
 
 
-def _split_into_batches(items: Sequence[_T], size: int) -> Iterator[list[_T]]:
+def _split_into_batches[T](items: Sequence[T], size: int) -> Iterator[list[T]]:
     rest = iter(items)
     while batch := list(islice(rest, size)):
         yield batch

@@ -68,7 +68,7 @@ class SpanPacketLayout:
         meta = _merge_batch_metadata(metas, lengths)
         return cls(merged_batch_metadata=meta, entries=np.array(columns, np.int64), crc=crc32(packets)), packets
 
-    def concatenate_layout(self, other: Self, packets: bytes) -> "SpanPacketLayout":
+    def concatenate_layout(self, other: Self, packets: bytes) -> SpanPacketLayout:
         """Return a record of disk locations that covers this group of Raft log entries followed by the group `other`.
         `packets` are the MySQL packets of `other`, needed to extend the checksum.
         """
@@ -134,7 +134,7 @@ class SpanPacketLayout:
                 return None
             stored = SpanLayout.FromString(zstandard.ZstdDecompressor().decompress(data))
             entries = np.frombuffer(stored.entries, "<i8").reshape(len(_COLUMNS), -1)
-        except (zstandard.ZstdError, DecodeError, ValueError):
+        except zstandard.ZstdError, DecodeError, ValueError:
             return None
         meta = stored.meta
         meta.packet_offsets = _delta_decode(meta.packet_offsets)

@@ -66,7 +66,7 @@ class SharedPackets:
             self._bounds = np.array((*self.offsets, self.size), np.int64)
         return self._bounds
 
-    def adapt_for_mariadb_client(self, capability: int, *, annotate: bool, crc: bool) -> "SharedPackets":
+    def adapt_for_mariadb_client(self, capability: int, *, annotate: bool, crc: bool) -> SharedPackets:
         """Return these packets with the MariaDB binlog events that a client of this `capability` level does not
         understand replaced or omitted. The result may be empty. See `mariadb_compat`.
         """
@@ -89,7 +89,7 @@ class SharedPackets:
             self._adapted[capability, annotate] = found
         return found
 
-    def with_semi_sync_headers(self, *, ask: bool) -> "SharedPackets":
+    def with_semi_sync_headers(self, *, ask: bool) -> SharedPackets:
         """Return these MySQL packets with the two-byte semi-sync header added to each binlog event.
         With `ask`, the last event requests an acknowledgement from the replica.
         """

@@ -83,7 +83,7 @@ class NodeReplicasReport:
         return json.dumps(fields).encode()
 
     @classmethod
-    def decode(cls, body: bytes) -> "NodeReplicasReport":
+    def decode(cls, body: bytes) -> NodeReplicasReport:
         """Decode another relay node's JSON report of its connected replicas and health.
 
         Raises ValueError, KeyError, TypeError or AttributeError if the report is malformed.

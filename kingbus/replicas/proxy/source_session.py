@@ -8,7 +8,7 @@ import select
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -35,8 +35,6 @@ itself. It is short because the CDC tool Maxwell gives up unless its binlog stre
 _DEFERRED_SET_COMMANDS_BYTES_MAX: Final = 16 << 10
 _POLL_HANGUP_FLAG: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 COMMANDS_WITHOUT_ANSWER: Final = frozenset({Command.STMT_CLOSE, Command.STMT_SEND_LONG_DATA})
-
-_T = TypeVar("_T")
 
 
 class SourceSession:
@@ -93,7 +91,7 @@ class SourceSession:
         """
         return self._copy is None or self._copy.can_send_error
 
-    async def run(self, commands: Callable[[], Awaitable[_T]]) -> _T | None:
+    async def run[T](self, commands: Callable[[], Awaitable[T]]) -> T | None:
         """Run `commands`, the client's command loop, together with the tasks that serve its session on the source, and
         close that session afterwards.
 
@@ -114,7 +112,7 @@ class SourceSession:
             raise self._failure
         return result
 
-    async def _run_and_record_failure(self, task: Callable[[], Awaitable[_T]]) -> _T | None:
+    async def _run_and_record_failure[T](self, task: Callable[[], Awaitable[T]]) -> T | None:
         try:
             return await task()
         except Exception as error:  # noqa: BLE001 - `run` raises it, outside of the nursery
@@ -123,7 +121,7 @@ class SourceSession:
             self._nursery.cancel_scope.cancel()
             return None
 
-    async def watch_while_idle(self, read_command: Callable[[], Awaitable[_T]]) -> _T | None:
+    async def watch_while_idle[T](self, read_command: Callable[[], Awaitable[T]]) -> T | None:
         """Return the client's next command, and notice meanwhile if the source ends the session."""
         if self.link is None or self._copy is not None:
             return await read_command()

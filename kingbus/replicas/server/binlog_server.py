@@ -114,7 +114,7 @@ class BinlogServer:
         clock: Callable[[], float] = time.time,
         limiter: ConnectionLimiter | None = None,
         channel: int = 0,
-        server_of: "Callable[[int], BinlogServer | None]" = lambda _number: None,
+        server_of: Callable[[int], BinlogServer | None] = lambda _number: None,
         has_identity: Callable[[], Awaitable[bool]] | None = None,
         knows_accounts: Callable[[], Awaitable[bool]] | None = None,
         refusal: Callable[[], MySQLError | None] = lambda: None,

@@ -106,7 +106,7 @@ class MySQLClientHandler:
                 # The server is stopping. Send the shutdown error only to an idle client, because a busy client may have
                 # received half a packet. A binlog dump is simply disconnected.
                 await self._send_final_error(server_shutdown_error())
-        except (ClientGoneError, trio.BrokenResourceError, trio.ClosedResourceError):
+        except ClientGoneError, trio.BrokenResourceError, trio.ClosedResourceError:
             return
 
     async def _serve_client(self) -> None:

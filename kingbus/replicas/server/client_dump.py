@@ -147,7 +147,7 @@ class ReplicaBinlogStreamer:
                         "The log of this relay node is damaged, see `kingbus status`. Use another "
                         "node, or start the replica again after the repair"
                     )
-                except (trio.BrokenResourceError, trio.ClosedResourceError):
+                except trio.BrokenResourceError, trio.ClosedResourceError:
                     pass
                 except Exception:  # noqa: BLE001 - the replica is told, the others are not touched
                     _log.exception("a dump failed", thread_id=self._connection.thread_id)
@@ -210,7 +210,7 @@ class ReplicaBinlogStreamer:
             while data := await self._stream.receive_some(RECEIVE_BUFFER_BYTES):
                 if dump.request.semi_sync:
                     dump.semi_sync_acks.receive(data)
-        except (trio.BrokenResourceError, trio.ClosedResourceError, ProtocolError):
+        except trio.BrokenResourceError, trio.ClosedResourceError, ProtocolError:
             pass
         finally:
             sink.shorten_send_timeout()

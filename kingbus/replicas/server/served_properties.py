@@ -193,7 +193,7 @@ class ClientVisibleProperties(ClusterServerIdentity):
         version: str = "",
         semi_sync: bool = False,
         channel_name: str = "",
-        others: Callable[[], Mapping[str, "ClientVisibleProperties"]] = dict,
+        others: Callable[[], Mapping[str, ClientVisibleProperties]] = dict,
         source_nodes: Callable[[], Sequence[ReplicaFailoverNode]] = tuple,
         advertised: Callable[[], Address | None] = lambda: None,
         drawn: Callable[[], int] = int,
@@ -230,7 +230,7 @@ class ClientVisibleProperties(ClusterServerIdentity):
         self.given_offsets = GivenOffsets()
         self.is_closed_at_source: Callable[[FileRow], bool] = lambda _: False
 
-    def with_renumbered_file_names(self) -> "ClientVisibleProperties":
+    def with_renumbered_file_names(self) -> ClientVisibleProperties:
         """Return a copy of these properties for a CDC connector. The copy shows renumbered binlog file names, whose
         numbers keep increasing even when the source changes.
         """
@@ -238,7 +238,7 @@ class ClientVisibleProperties(ClusterServerIdentity):
         shown.rising_names, shown.is_for_connector = lambda: self._state().monotonic_file_names, True
         return shown
 
-    def with_names_rising_after_place(self) -> "ClientVisibleProperties":
+    def with_names_rising_after_place(self) -> ClientVisibleProperties:
         """Return these properties for any other client. It sees rising names once the relay has gone on at a place.
 
         Without GTIDs, a MySQL replica with parallel workers compares file names as text when it starts. After `e2-` has
@@ -309,7 +309,7 @@ class ClientVisibleProperties(ClusterServerIdentity):
         return self._spreading.preferred_node_for_replica(replica, self.source_nodes())
 
     @property
-    def channels(self) -> Mapping[str, "ClientVisibleProperties"]:
+    def channels(self) -> Mapping[str, ClientVisibleProperties]:
         """The properties of each replication channel that clients of this listener can see, keyed by channel name. This
         object's own channel comes first.
         """
@@ -490,7 +490,7 @@ class ClientVisibleProperties(ClusterServerIdentity):
             channel=self.channel_name,
         )
 
-    def as_of_recovery_end(self, end: BinlogStopPosition) -> "ClientVisibleProperties":
+    def as_of_recovery_end(self, end: BinlogStopPosition) -> ClientVisibleProperties:
         """Return a view of these server values for a point-in-time recovery, in which the binlog files and GTID sets
         stop at the position `end`.
         """

@@ -12,7 +12,7 @@ class Authority(NamedTuple):
     key_id: str
     """Empty if the certificate does not name its authority's key."""
 
-    def is_same(self, other: "Authority") -> bool:
+    def is_same(self, other: Authority) -> bool:
         return self.name == other.name and (self.key_id == other.key_id or not (self.key_id and other.key_id))
 
 
@@ -27,7 +27,7 @@ def list_authorities(chain: Sequence[bytes]) -> tuple[Authority, ...] | None:
         if not found:
             return None
         is_own = certificates[0].issuer == certificates[0].subject or "_Auto_Generated_CA_" in found[0].name
-    except (ValueError, x509.InvalidVersion, x509.DuplicateExtension):
+    except ValueError, x509.InvalidVersion, x509.DuplicateExtension:
         return None
     return () if is_own else found
 

@@ -56,7 +56,7 @@ class Behaviour:
         return json.dumps(asdict(self) | plugins, sort_keys=True, separators=(",", ":"))
 
     @classmethod
-    def decode(cls, text: str) -> "Behaviour | None":
+    def decode(cls, text: str) -> Behaviour | None:
         """Return None unless `text` comes from `encode`."""
         try:
             data = json.loads(text)
@@ -65,7 +65,7 @@ class Behaviour:
             data["offsets"], data["system_offsets"] = tuple(data["offsets"]), tuple(data["system_offsets"])
             data["authorities"] = authorities if authorities is None else tuple(Authority(*e) for e in authorities)
             return cls(**{name: value for name, value in data.items() if name in cls.__dataclass_fields__})
-        except (LookupError, TypeError, ValueError):
+        except LookupError, TypeError, ValueError:
             return None
 
 

@@ -5,7 +5,7 @@ server is unreachable, busy or refusing the login.
 import os
 import ssl
 from collections.abc import Callable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 import pymysql
 from pymysql.constants import ER
@@ -57,8 +57,6 @@ _TLS_TOO_OLD_KEYWORDS: Final = (
 client accepts.
 """
 
-_T = TypeVar("_T")
-
 
 def underlying_os_error(error: OSError) -> OSError:
     """Return the underlying system error. Trio wraps the errors for all addresses of a host in one group."""
@@ -76,7 +74,7 @@ def os_error_message(error: OSError) -> str:
     return error.strerror or str(error)
 
 
-def call_translating_pymysql_errors(address: str, call: Callable[[], _T]) -> _T:
+def call_translating_pymysql_errors[T](address: str, call: Callable[[], T]) -> T:
     """Run a blocking PyMySQL call, and translate its exceptions into kingbus's errors for an unreachable or refusing
     source. This includes the errors caused by a peer that is not a MySQL server.
     """
@@ -88,7 +86,7 @@ def call_translating_pymysql_errors(address: str, call: Callable[[], _T]) -> _T:
         raise SourceUnreachableError(f"{address}: {os_error_message(error)}") from error
     except ProtocolError as error:
         raise SourceUnreachableError(f"{address}: {error.message}") from error
-    except (SourceRefusedError, SourceUnreachableError):
+    except SourceRefusedError, SourceUnreachableError:
         raise
     # Catch every other exception, because PyMySQL can raise almost anything for data that is not the MySQL protocol.
     except Exception as error:

@@ -179,7 +179,7 @@ class TransactionSampleBuilder:
                 return False
             elif type_ in {EventType.XID, EventType.XA_PREPARE}:
                 self._is_whole = True
-        except (IndexError, KeyError, MalformedEventError):
+        except IndexError, KeyError, MalformedEventError:
             # If an event cannot be parsed, mark the transaction as not comparable instead of raising. The relay
             # forwards events unchanged, so a parse error here must not stop replication.
             self._changes.append(TransactionChange(kind=_UNREADABLE, time=0))

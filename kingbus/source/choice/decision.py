@@ -159,7 +159,7 @@ class SourceDecisionRule(NamedTuple):
 
     code: SourceDecisionCode
     action: SourceDecisionAction
-    check: "Callable[[CandidateSourceServer], SourceRuleExplanation | None]"
+    check: Callable[[CandidateSourceServer], SourceRuleExplanation | None]
     description: str
 
 

@@ -124,7 +124,7 @@ class PromotionAssessment:
         return self.verdict in {"ready", "behind"}
 
     @classmethod
-    def from_candidate_data(cls, row: CandidateData) -> "PromotionAssessment":
+    def from_candidate_data(cls, row: CandidateData) -> PromotionAssessment:
         return cls(
             verdict=row["verdict"],
             address=row["mysql_addr"],

@@ -96,7 +96,7 @@ class RelaySourceState:
         """Whether the relay has received nothing since a failover with `--accept-unproven`."""
         return self.choice.unproven_at == self.executed.count() > 0
 
-    def with_accepted(self, gtids: GtidSet) -> "RelaySourceState":
+    def with_accepted(self, gtids: GtidSet) -> RelaySourceState:
         """Return the state for a request that also has these transactions in `--accept-errant`."""
         return replace(
             self,

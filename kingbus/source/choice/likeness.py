@@ -29,7 +29,7 @@ class CandidateComparison:
         return {**facts, _REPORT_KEY: json_form.to_json_value(self)}
 
     @classmethod
-    def find_in(cls, facts: Mapping[str, Any] | None) -> "CandidateComparison | None":
+    def find_in(cls, facts: Mapping[str, Any] | None) -> CandidateComparison | None:
         """Return None if the guard has not compared the server, or has sent what this release cannot read."""
         if not facts or _REPORT_KEY not in facts:
             return None

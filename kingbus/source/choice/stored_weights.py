@@ -33,12 +33,12 @@ async def are_stored_transactions_harmless(log: ChannelBinlogReader, gtids: Gtid
                 left -= 1
                 if sorter.has_changes or not (unread and left):
                     break
-    except (MalformedEventError, PurgedWhileReadingError):
+    except MalformedEventError, PurgedWhileReadingError:
         return False
     return sorter.result(gtids).harmless == gtids
 
 
-async def _iter_transactions_backwards(log: ChannelBinlogReader) -> AsyncGenerator[list[bytes], None]:
+async def _iter_transactions_backwards(log: ChannelBinlogReader) -> AsyncGenerator[list[bytes]]:
     """Yield the first events of each stored transaction, without checksums, the newest transaction first."""
     for file in reversed(list(log.state.files)):
         crc_bytes, position = CRC_BYTES if file.start.checksum_algorithm else 0, file.end_position

@@ -59,7 +59,7 @@ class Overtaken:
 
     def with_moved_values(
         self, differences: Mapping[str, ColumnDifference], redefinitions: Collection[Redefinition]
-    ) -> "Overtaken":
+    ) -> Overtaken:
         """Let the maps of redefined tables decide whether the new server gave the relay's rows other values."""
         redefined = {each.table for each in redefinitions if each.added or each.dropped or each.modified}
         moved = {table for table, each in differences.items() if table.casefold() in redefined and moves_values(each)}

@@ -89,7 +89,7 @@ class Writes:
                 self._add_compressed(event)
             elif kind in QUERY_EVENT_TYPES and not is_begin_query_event(event):
                 self._add_statement(parse_query_event(event))
-        except (MalformedEventError, IndexError, KeyError):
+        except MalformedEventError, IndexError, KeyError:
             self.is_complete = False
             self.has_all_ddl &= kind not in QUERY_EVENT_TYPES
 

@@ -82,7 +82,7 @@ class RetentionMeasure:
         """Whether the variables are short enough to be the reason for the drops."""
         return self.configured != 0 and self.configured <= self._longest_life
 
-    def at(self, now: int, configured: int) -> "RetentionMeasure":
+    def at(self, now: int, configured: int) -> RetentionMeasure:
         """Forget drops that are too old, or whose reason was a variable that has been changed since."""
         window = max(_DAY, _WINDOW_LIFETIMES * self._longest_life)
         is_mended = self.is_explained and configured != self.configured
@@ -90,7 +90,7 @@ class RetentionMeasure:
         outlived = self.outlived if configured == self.configured else 0
         return replace(self, configured=configured, drops=drops, outlived=outlived)
 
-    def with_drop(self, file: WatchedFile, now: int) -> "RetentionMeasure":
+    def with_drop(self, file: WatchedFile, now: int) -> RetentionMeasure:
         """Record that the file is gone. Its life is unknown if it went while the relay was not looking."""
         life = max(1, now - file.closed_at)
         if now - max(file.seen_at, file.closed_at) > max(_UNSEEN_SECONDS, life * _UNSEEN_SHARE):
@@ -98,7 +98,7 @@ class RetentionMeasure:
         drops = (*self.drops, (now, life))[-DROPS_NEEDED:]
         return replace(self, after=now, drops=drops, outlived=self.outlived if life >= _DAY else 0)
 
-    def with_kept(self, file: WatchedFile, now: int, *, rotated_at: int) -> "RetentionMeasure":
+    def with_kept(self, file: WatchedFile, now: int, *, rotated_at: int) -> RetentionMeasure:
         """Record that the file is still there. `rotated_at` is when the source began its newest file."""
         drops = self.drops if now - file.closed_at <= 2 * self._longest_life + _SLACK_SECONDS else ()
         days = (rotated_at - file.closed_at) // _DAY if self.configured and self.configured < _DAY else 0
@@ -110,7 +110,7 @@ class RetentionMeasure:
         return {MEASURE_KEY: " ".join(map(str, numbers))} if self.after or self.outlived else {}
 
     @classmethod
-    def from_variables(cls, variables: Mapping[str, str]) -> "RetentionMeasure":
+    def from_variables(cls, variables: Mapping[str, str]) -> RetentionMeasure:
         try:
             server, configured, after, outlived, *rest = map(int, variables.get(MEASURE_KEY, "").split())
             drops = tuple(zip(rest[::2], rest[1::2], strict=True))

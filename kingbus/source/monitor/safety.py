@@ -41,7 +41,7 @@ class FailoverCommitSafety:
     unsafe: str = ""
 
     @classmethod
-    def from_source_choice(cls, choice: SourceChoice) -> "FailoverCommitSafety":
+    def from_source_choice(cls, choice: SourceChoice) -> FailoverCommitSafety:
         return cls(is_safe=choice.is_safe, unsafe=choice.unsafe)
 
 

@@ -89,7 +89,7 @@ class FileCopyDonor:
             raise StaleCopyManifestError("the donor node purged its Raft log while listing the files to copy")
         try:
             applied_term = log.term(applied)
-        except (CompactedError, UnavailableError):
+        except CompactedError, UnavailableError:
             raise StaleCopyManifestError(
                 f"the donor node's Raft log lacks entry {applied}, the last entry applied to its database"
             ) from None
@@ -186,7 +186,7 @@ class FileCopyDonor:
                 self._log.request_segment_check(Path(piece.name))
         try:
             self._log.read(index, index + 1, 0)
-        except (CompactedError, UnavailableError):
+        except CompactedError, UnavailableError:
             return
 
     def deleted_open_file_bytes(self) -> int:

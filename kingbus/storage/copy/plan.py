@@ -72,5 +72,5 @@ def plan_segment_copy(
 def _has_entry_with_term(log: RaftLogReader, index: int, term: int) -> bool:
     try:
         return log.term(index) == term
-    except (CompactedError, UnavailableError):
+    except CompactedError, UnavailableError:
         return False

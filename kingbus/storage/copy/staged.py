@@ -67,5 +67,5 @@ def read_copy_manifest_file(path: Path) -> CopyManifest | None:
     """
     try:
         return CopyManifest.decode(path.read_bytes())
-    except (FileNotFoundError, StorageError):
+    except FileNotFoundError, StorageError:
         return None

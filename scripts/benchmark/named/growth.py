@@ -81,7 +81,7 @@ class Dimension:
 
     name: str
     size: int
-    measure: Callable[["Setup", int], Reading]
+    measure: Callable[[Setup, int], Reading]
 
 
 class Setup:

@@ -61,7 +61,7 @@ def perform(situation: Situation, world: World, pool: Pool) -> Outcome:
         return Outcome(refusal=refusal.partition("\n")[0], commits=commits)
 
 
-def _add(site: Site, before: Snapshot, *options: str) -> "subprocess.CompletedProcess[str]":
+def _add(site: Site, before: Snapshot, *options: str) -> subprocess.CompletedProcess[str]:
     """Run the command, and check what holds whatever its exit status is."""
     is_lagging = site.has(Trait.LAGGING)
     with lagging(site.replica, site.shop) if is_lagging else contextlib.nullcontext():

@@ -57,7 +57,7 @@ class Site:
     def has(self, trait: Trait) -> bool:
         return trait in self.situation.traits
 
-    def add(self, *options: str) -> "subprocess.CompletedProcess[str]":
+    def add(self, *options: str) -> subprocess.CompletedProcess[str]:
         """Run `kingbus instance add` for the replica."""
         return self._add(self.replica, self.situation.relay_channel, *self._options, *options)
 
@@ -205,7 +205,7 @@ class Site:
     def _authority(self, name: str) -> str:
         return str(server_certificates.write(self._world.directory, name).ca)
 
-    def _add(self, database: Database, channel: str, *options: str) -> "subprocess.CompletedProcess[str]":
+    def _add(self, database: Database, channel: str, *options: str) -> subprocess.CompletedProcess[str]:
         words = ["instance", "add", database.address, "--as", ADMIN_USER, *options]
         words += ["--channel", channel] if channel else []
         variables = {"KINGBUS_ADMIN": self.node.admin_url, "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD}

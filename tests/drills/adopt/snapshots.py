@@ -53,7 +53,7 @@ class Snapshot:
             retrieved={name: each.get("Retrieved_Gtid_Set", "") for name, each in statuses.items()},
         )
 
-    def changes_since(self, before: "Snapshot", replica: Database) -> list[str]:
+    def changes_since(self, before: Snapshot, replica: Database) -> list[str]:
         """Describe each difference from an earlier snapshot."""
         found = differences(before.facts, self.facts)
         for name in sorted(before.channels.keys() | self.channels.keys()):

@@ -92,7 +92,7 @@ class Attached:
         self._thread = threading.Thread(target=self._read, args=(self._process,), daemon=True)
         self._thread.start()
 
-    def _read(self, process: "subprocess.Popen[str]") -> None:
+    def _read(self, process: subprocess.Popen[str]) -> None:
         assert process.stdout is not None
         for line in process.stdout:
             if not line.endswith("\n"):

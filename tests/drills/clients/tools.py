@@ -291,7 +291,7 @@ class _Trial:
             self._say(f"{tool.name}: {error}")
             self._row.no(error, RESUME)
 
-    def _keep(self, target: Path, file: str) -> "subprocess.Popen[bytes]":
+    def _keep(self, target: Path, file: str) -> subprocess.Popen[bytes]:
         number = self._scene.server_id()
         words = ["--raw", "--stop-never", f"--stop-never-slave-server-id={number}"]
         words += [f"--result-file={target}/", *self._tool.plain, file]

@@ -24,7 +24,7 @@ _ANSWER_SECONDS = 60
 
 
 class _MySQL(MySQLServer):
-    def connect(self, **options: Any) -> "pymysql.Connection[Any]":
+    def connect(self, **options: Any) -> pymysql.Connection[Any]:
         return super().connect(**{"read_timeout": _ANSWER_SECONDS, **options})
 
 
@@ -179,7 +179,7 @@ class Database:
             self.detach()
             self._run("SET GLOBAL gtid_slave_pos = @@gtid_current_pos")
 
-    def rebuild(self, donor: "Database") -> None:
+    def rebuild(self, donor: Database) -> None:
         """Load a dump of the donor. It is detached afterwards."""
         self.demote()
         if self.was_put_back:
@@ -197,7 +197,7 @@ class Database:
 
     # Its data.
 
-    def connect_application(self) -> "pymysql.Connection[Any]":
+    def connect_application(self) -> pymysql.Connection[Any]:
         """A connection that read_only keeps from writing, and that waits as long as it takes."""
         return self.server.connect(user=_APPLICATION, password=_APPLICATION, read_timeout=None)
 

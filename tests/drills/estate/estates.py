@@ -178,7 +178,7 @@ class Estate:
             return dict(self.cluster.running[0].request("GET", "/binlog/syncer/status").data or {})
         return {}
 
-    def kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def kingbus(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Run the command as an operator does who has the passwords in the environment."""
         environment = {
             "KINGBUS_ADMIN": self.cluster.running[0].admin_url,

@@ -151,7 +151,6 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from scripts.runner import environment, seeds, untimed_option
 from tests.drills.guard import (
@@ -184,10 +183,8 @@ from tests.support.control_groups import ControlGroups, NoControlGroupsError
 from tests.support.scenes.machine_setups import can_make_networks, leave_network
 from tests.support.small_disk import keep_mounts_private
 
-S = TypeVar("S", bound=Site | MachineSite)
 
-
-class _Sites(Generic[S]):
+class _Sites[S: Site | MachineSite]:
     """A job's site, which is built again after a violation and for other servers."""
 
     def __init__(

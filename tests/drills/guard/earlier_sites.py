@@ -23,7 +23,7 @@ class EarlierSite(Site):
         super().__init__(flavor, directory, layout)
         self._program = Program(tree=tree)
 
-    def _run_kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def _run_kingbus(self, *words: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             [self._program.python, "-m", "kingbus", *words],
             cwd=self._program.tree,

@@ -311,10 +311,10 @@ class Site:
             "KINGBUS_SERVER_PASSWORD": LISTENER_PASSWORD,
         }
 
-    def _run_kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def _run_kingbus(self, *words: str) -> subprocess.CompletedProcess[str]:
         return run_kingbus(*words, environment=self._environment())
 
-    def kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def kingbus(self, *words: str) -> subprocess.CompletedProcess[str]:
         done = self._run_kingbus(*words)
         told = done.stdout + done.stderr
         self.note(f"$ kingbus {' '.join(words)}: exit {done.returncode}\n{told}")

@@ -48,7 +48,7 @@ class Container:
         wait_for(has_ended_or_printed, what=f"the words {words!r}", seconds=60, explain=self.output)
         assert words in self.output(), self.output()
 
-    def execute(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def execute(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Run a command in the container with the image's user and environment."""
         enter = ["nsenter", "--all", "--root", "--wd", f"--target={self.find_pid()}"]
         user = [f"--setuid={self._image.user}", f"--setgid={self._image.group}"]

@@ -33,7 +33,7 @@ class Login:
     user: str
     password: str
 
-    def connect(self) -> "pymysql.Connection":
+    def connect(self) -> pymysql.Connection:
         where = {"host": self.host, "port": self.port, "connect_timeout": 5, "read_timeout": 30}
         return pymysql.connect(**where, user=self.user, password=self.password, ssl=unverified_tls())
 

@@ -86,7 +86,7 @@ def raise_gtid_mode(group: Sequence[MySQLServer], mode: str) -> None:
                 server.execute(f"SET GLOBAL gtid_mode = {step}")
 
 
-def take_dump(connection: "pymysql.Connection[Any]") -> Dump:
+def take_dump(connection: pymysql.Connection[Any]) -> Dump:
     """Read the rows and their position as mysqldump does, from a server or through the relay. Closes the connection."""
     with connection, connection.cursor() as cursor:
         cursor.execute("FLUSH TABLES WITH READ LOCK")

@@ -120,7 +120,7 @@ class Writers:
         self._wakers[counter].clear()
         return not self._stop.is_set()
 
-    def _commit(self, connection: "pymysql.Connection[Any]", counter: int) -> None:
+    def _commit(self, connection: pymysql.Connection[Any], counter: int) -> None:
         number = self.take_id()
         added = f", {number % FIRST_WIDE_ID}" if self.has_added_column else ""
         with connection.cursor() as cursor:

@@ -63,7 +63,7 @@ class Database:
             except pymysql.err.DatabaseError:
                 self.run("ROLLBACK")
 
-    def copy_table(self, table: str, donor: "Database") -> None:
+    def copy_table(self, table: str, donor: Database) -> None:
         """Make a table what it is on the donor, without a trace in the binary log."""
         self.run("SET sql_log_bin = 0", "USE shop", f"DROP TABLE IF EXISTS {table}")
         if donor.server.execute(f"SHOW TABLES FROM shop LIKE '{table}'"):

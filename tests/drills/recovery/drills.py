@@ -55,7 +55,7 @@ class Drill:
     """The load before the mistake is stored as large entries, and not as it is committed."""
 
     @classmethod
-    def of(cls, seed: int) -> "Drill":
+    def of(cls, seed: int) -> Drill:
         """Whatever the seed says."""
         draw = random.Random(seed)
         flavor = draw.choice(("mysql", "mysql", "mariadb"))
@@ -220,7 +220,7 @@ def _purge(cluster: KingbusCluster) -> None:
     leader.ask("POST", "/binlog/purge", {"to": files[-1]})
 
 
-def _begun(cluster: KingbusCluster, restored: MySQLServer, options: Sequence[str]) -> "subprocess.Popen[bytes]":
+def _begun(cluster: KingbusCluster, restored: MySQLServer, options: Sequence[str]) -> subprocess.Popen[bytes]:
     """The running command."""
     user = create_user(restored, "restorer", rights.REQUIRED_RECOVERY_PRIVILEGES + rights.OPTIONAL_RECOVERY_PRIVILEGES)
     target = f"mysql://{user}@127.0.0.1:{restored.port}"
@@ -231,7 +231,7 @@ def _begun(cluster: KingbusCluster, restored: MySQLServer, options: Sequence[str
     )
 
 
-def _wait_attached(restored: MySQLServer, process: "subprocess.Popen[bytes]") -> None:
+def _wait_attached(restored: MySQLServer, process: subprocess.Popen[bytes]) -> None:
     wait_for(
         lambda: bool(restored.replica_status()) or process.poll() is not None,
         what="the restored server to be attached",

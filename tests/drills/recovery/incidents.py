@@ -63,12 +63,12 @@ class Incident:
     """The data migration or harmless change around the mistake, if the seed has one."""
 
     @classmethod
-    def of(cls, seed: int) -> "Incident":
+    def of(cls, seed: int) -> Incident:
         """Whatever the seed says."""
         return cls._with_rollout(seed) if seed % 2 == 0 else cls.quiet(seed)._while_busy()
 
     @classmethod
-    def _with_rollout(cls, seed: int) -> "Incident":
+    def _with_rollout(cls, seed: int) -> Incident:
         """Draw a sound backup, and a mistake that is left out amid a change of its table."""
         draw, rollout = random.Random(seed), Rollout(seed, ("DELETE", "UPDATE"))
         setup = [["CREATE DATABASE shop", "USE shop"], *([each] for each in rollout.creation)]
@@ -102,7 +102,7 @@ class Incident:
         return random.Random(f"metadata {self.seed}").random() < 0.5
 
     @classmethod
-    def quiet(cls, seed: int) -> "Incident":
+    def quiet(cls, seed: int) -> Incident:
         """The same, but nobody writes during the backup."""
         draw = random.Random(seed)
         flavor, binlog_format = draw.choice(_FLAVORS)
@@ -157,7 +157,7 @@ class Incident:
         # A backup of another moment need not differ in any row if only migrations lie between.
         return incident._less_plain() if backup == "sound" and not early else incident
 
-    def _while_busy(self) -> "Incident":
+    def _while_busy(self) -> Incident:
         """The same, perhaps with a backup under writes, which may be any kind of a replica's."""
         draw = random.Random(f"replica {self.seed}")
         backup = self.backup
@@ -196,7 +196,7 @@ class Incident:
         how = tool if self.is_of_files else "dump" if self.has_gtids else "dump without GTIDs"
         return f"of a {'logging' if self.replica_logs else 'non-logging'} replica by {how}"
 
-    def _less_plain(self) -> "Incident":
+    def _less_plain(self) -> Incident:
         """The same, perhaps with a backup that may not be where it says."""
         draw = random.Random(f"kind {self.seed}")
         kinds = (DEFAULT_DUMP, SNAPSHOT, WRONG) if self.flavor == "mysql" else (WRONG, WRONG, "")
@@ -210,7 +210,7 @@ class Incident:
         others = [each for each in range(_INSTALLED, self.mistake + 1) if each != self.backed_up]
         return replace(self, backup=kind, rows_of=draw.choice(others), names_backup=True)
 
-    def _with_hole(self) -> "Incident":
+    def _with_hole(self) -> Incident:
         """A snapshot after a DROP that finds nothing, of which InnoDB keeps no GTID."""
         first, create, *rest = self.transactions
         (table,) = create.tables
@@ -226,7 +226,7 @@ class Incident:
             names_backup=False,
         )
 
-    def _among_clicks(self) -> "Incident":
+    def _among_clicks(self) -> Incident:
         """The same, with a run of small transactions on each side of the mistake."""
         run, half, at = clicks(RUN_TRANSACTIONS), RUN_TRANSACTIONS // 2, self.mistake
         before, mistake, after = (self.transactions[: at - 1], self.transactions[at - 1], self.transactions[at:])

@@ -21,7 +21,7 @@ class NeedlessRefusalError(ViolationError):
     """The result is well defined and the backup sound."""
 
 
-def ending_of(done: "subprocess.CompletedProcess[str]") -> tuple[str, str]:
+def ending_of(done: subprocess.CompletedProcess[str]) -> tuple[str, str]:
     """Which of the three endings it is, and the words that say so."""
     match done.returncode, json.loads(done.stdout) if done.stdout.startswith("{") else None:
         case 0, {"exact": True, "warnings": [], "refused": None}:
@@ -66,7 +66,7 @@ def judge(site: Site, operator: Operator, ending: str, words: str) -> None:
         raise ViolationError(f"the server is still a replica after: {words}")
 
 
-def judge_rollout(site: Site, operator: Operator, rollout: Rollout, done: "subprocess.CompletedProcess[str]") -> None:
+def judge_rollout(site: Site, operator: Operator, rollout: Rollout, done: subprocess.CompletedProcess[str]) -> None:
     """Raise WrongDataError if a run with exit 0 hides the rows that a data migration has missed."""
     reference = site.run_reference(site.incident.last, operator.left_out)
     found, wanted = (rows_of(each.server.execute, "shop") for each in (site.restored, reference))

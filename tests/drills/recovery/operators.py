@@ -36,7 +36,7 @@ class Operator:
     def options(self) -> tuple[str, ...]:
         return *self._options, *self._backup
 
-    def recover(self) -> "subprocess.CompletedProcess[str]":
+    def recover(self) -> subprocess.CompletedProcess[str]:
         return self._site.recover("run", [*self.options, "--json"])
 
     def follow(self, hint: str) -> None:

@@ -144,9 +144,7 @@ class Site:
         self.reference.replay(each for number, each in numbered if number not in left_out)
         return self.reference
 
-    def recover(
-        self, command: str, options: list[str], by: Baseline | None = None
-    ) -> "subprocess.CompletedProcess[str]":
+    def recover(self, command: str, options: list[str], by: Baseline | None = None) -> subprocess.CompletedProcess[str]:
         """`kingbus recover run` or `plan` for the restored server."""
         server = self.restored.server
         target = f"mysql://{ADMIN_USER}@{server.host}:{server.port}"

@@ -95,7 +95,7 @@ class Database:
             return False
         return True
 
-    def replicate_from(self, source: "Database", password: str) -> None:
+    def replicate_from(self, source: Database, password: str) -> None:
         """Make the empty server an ordinary replica, as a site has them before it gets kingbus."""
         raise NotImplementedError
 

@@ -113,7 +113,7 @@ class Machine:
         self.write("/etc/hosts.new", "\n".join([*lines, ""]))
         self.path("/etc/hosts.new").replace(self.path("/etc/hosts"))  # no program may read half a file
 
-    def copy_from(self, origin: "Machine", name: str) -> None:
+    def copy_from(self, origin: Machine, name: str) -> None:
         """Copy a file or directory of another machine, with its owners and modes."""
         subprocess.run(["cp", "--archive", origin.path(name), self.path(name).parent], check=True)
 

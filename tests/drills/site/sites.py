@@ -7,15 +7,13 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from tests.drills.site.databases import FLAVORS, MYSQL_DIRECTORY, Database
 from tests.drills.site.machines import NUMBERS, Machine, home_of
 from tests.drills.site.writers import Writers
 from tests.support import installations
 from tests.support.waiting import wait_for
-
-T = TypeVar("T")
 
 WHEELS = "/srv/wheels"
 SOURCE_PASSWORD = "source-password"
@@ -163,7 +161,7 @@ class Site:
         at_once(Machine.discard, self.machines)
 
 
-def at_once(work: Callable[[T], object], items: Iterable[T]) -> None:
+def at_once[T](work: Callable[[T], object], items: Iterable[T]) -> None:
     """Do the same work for several machines or servers at the same time."""
     pool = ThreadPoolExecutor(max_workers=7)
     try:

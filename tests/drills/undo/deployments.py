@@ -178,7 +178,7 @@ class DeploymentDrill(Course):
 
     # -- the undo ---------------------------------------------------------------------------
 
-    def _rows(self, connection: "pymysql.Connection[Any]", where: str = "TRUE") -> Rows:
+    def _rows(self, connection: pymysql.Connection[Any], where: str = "TRUE") -> Rows:
         return {
             (name, *row)
             for name, table in self._tables.items()

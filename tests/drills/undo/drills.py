@@ -7,7 +7,7 @@ import subprocess
 import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
-from typing import Any, TypeVar
+from typing import Any
 
 import pymysql
 from pymysql.constants import ER
@@ -47,7 +47,6 @@ _SESSION = "SET sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO', time_zon
 _MODES = "DEFAULT", "'TRADITIONAL'", "'ANSI,NO_BACKSLASH_ESCAPES,PAD_CHAR_TO_FULL_LENGTH'"
 _CONCURRENT_WRITES = 40
 _PAUSE_SECONDS = 0.1
-_T = TypeVar("_T")
 
 Checksums = dict[tuple[str, int, str], list[Any]]
 """By table, id and column."""
@@ -76,7 +75,7 @@ class Stage:
     def wait_for_relay(self) -> None:
         wait_stored(self.node, self.source)
 
-    def command(self, *words: str, by: Baseline | None = None) -> "subprocess.CompletedProcess[str]":
+    def command(self, *words: str, by: Baseline | None = None) -> subprocess.CompletedProcess[str]:
         variables = {
             "KINGBUS_ADMIN": self.node.admin_url,
             "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD,
@@ -88,8 +87,8 @@ class Stage:
 class Course:
     """What the seeds of all kinds share. `script` has what the source ran, to repeat it by hand."""
 
-    _source: "pymysql.Connection[Any]"
-    _reference: "pymysql.Connection[Any]"
+    _source: pymysql.Connection[Any]
+    _reference: pymysql.Connection[Any]
 
     def __init__(self, stage: Stage, seed: int) -> None:
         self.case = ""
@@ -158,7 +157,7 @@ class Course:
             self._gtids.append(last_gtid(source, executed))
             self.script.append(f"-- that was the mistake {self._gtids[-1]}")
 
-    def _while_writing(self, command: Callable[[], _T], write: Callable[[], None]) -> _T:
+    def _while_writing[T](self, command: Callable[[], T], write: Callable[[], None]) -> T:
         with ThreadPoolExecutor(1) as thread:
             running = thread.submit(command)
             write()
@@ -166,9 +165,9 @@ class Course:
                 write()
         return running.result()
 
-    def _dry_run(
-        self, command: Callable[[], _T], tables: Sequence[str], write: Callable[[], None] = lambda: None
-    ) -> _T:
+    def _dry_run[T](
+        self, command: Callable[[], T], tables: Sequence[str], write: Callable[[], None] = lambda: None
+    ) -> T:
         """Between its writes the application locks all rows, so that even a brief lock shows."""
 
         def transact() -> None:
@@ -191,7 +190,7 @@ class Course:
         self.lock_waits += waits() - before
         return result
 
-    def _command(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def _command(self, *words: str) -> subprocess.CompletedProcess[str]:
         done = self._stage.command("recover", "undo", "--target", self._stage.target, *words)
         said = " ".join(f"{done.stderr}{done.stdout}".split())
         self._said = f"undo {' '.join(words)[-80:]} exits {done.returncode}: {said}"
@@ -317,7 +316,7 @@ class Drill(Course):
         done = self._command(*self._gtids, *options, *(["--run-triggers"] if self._copies else []))
         return done.returncode == 0
 
-    def _checksums(self, connection: "pymysql.Connection[Any]") -> Checksums:
+    def _checksums(self, connection: pymysql.Connection[Any]) -> Checksums:
         found: Checksums = {}
         for table in (*self._tables, *self._copies):
             sums = table.checksums()
@@ -381,7 +380,7 @@ def now() -> str:
     return f"SET timestamp = {time.time():.6f}"
 
 
-def run(connection: "pymysql.Connection[Any]", statement: str) -> list[tuple[Any, ...]]:
+def run(connection: pymysql.Connection[Any], statement: str) -> list[tuple[Any, ...]]:
     """Like an application, it tries again after a deadlock."""
     while True:
         try:

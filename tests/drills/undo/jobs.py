@@ -98,7 +98,7 @@ class JobDrill(Course):
                 "connection": ["--connection", str(job.thread_id())],
             }[self._way]
 
-    def _rows(self, connection: "pymysql.Connection[Any]") -> Rows:
+    def _rows(self, connection: pymysql.Connection[Any]) -> Rows:
         found: Rows = {}
         for table in self._shop.compared:
             for row in sorted(run(connection, f"SELECT * FROM {table}"), key=str):

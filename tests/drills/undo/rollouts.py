@@ -52,7 +52,7 @@ class RolloutDrill(Course):
     def _wrong(self) -> Rows:
         return self._rows(self._source) ^ self._rows(self._reference)
 
-    def _rows(self, connection: "pymysql.Connection[Any]") -> Rows:
+    def _rows(self, connection: pymysql.Connection[Any]) -> Rows:
         return rows_of(partial(run, connection), self._schema)
 
     def _report(self, *options: str) -> dict[str, Any]:

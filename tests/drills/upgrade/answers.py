@@ -106,7 +106,7 @@ class Answers:
         self,
         site: Site,
         program: Program,
-        run: Callable[..., "subprocess.CompletedProcess[str]"],
+        run: Callable[..., subprocess.CompletedProcess[str]],
         commands: set[str],
         turn: str,
     ) -> None:
@@ -174,7 +174,7 @@ class Answers:
         if name not in self._commands:
             return None
 
-        def ask() -> list["subprocess.CompletedProcess[str]"]:
+        def ask() -> list[subprocess.CompletedProcess[str]]:
             done = self._run(*words, "--json")
             assert done.stdout or not repeats, done.stderr
             return [done]

@@ -83,10 +83,10 @@ class ConnectorUpgrade:
             self._wake_and_judge("after a further change of primary")
         self._cluster.wait_equal()
 
-    def _kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def _kingbus(self, *words: str) -> subprocess.CompletedProcess[str]:
         return self._cluster.nodes[0].command(*words, seconds=180)
 
-    def _released_kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def _released_kingbus(self, *words: str) -> subprocess.CompletedProcess[str]:
         return self._installed.run(*words, environment={"KINGBUS_ADMIN": self._cluster.nodes[0].admin_url})
 
     # The servers.
@@ -103,7 +103,7 @@ class ConnectorUpgrade:
         self._writers.wait_for_more()
         self._deliver_mark()
 
-    def _change_primary(self, run: Callable[..., "subprocess.CompletedProcess[str]"]) -> None:
+    def _change_primary(self, run: Callable[..., subprocess.CompletedProcess[str]]) -> None:
         """Promote the next server, whose later files then have names that the former one has used."""
         old, new = self._servers.pop(0), self._servers[0]
         self._writers.wait_for_more()

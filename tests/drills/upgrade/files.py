@@ -79,7 +79,7 @@ class FileUpgrade:
             self._try_joining(may_refuse=False)
         self._check_data()
 
-    def _kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def _kingbus(self, *words: str) -> subprocess.CompletedProcess[str]:
         return self._cluster.nodes[0].command(*words, seconds=180)
 
     def _lead(self, node: KingbusNode) -> None:

@@ -141,7 +141,7 @@ class PositionUpgrade:
         self.violations.append(text)
         self._say(f"VIOLATION: {text}")
 
-    def _kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def _kingbus(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Run a command of this tree, at the member that is upgraded first."""
         return self._cluster.nodes[0].command(*words, seconds=180)
 

@@ -103,7 +103,7 @@ class ReleasedSite(Site):
         reply = httpx.put(f"{url}/instances", json={"address": server_address}, auth=login, trust_env=False, timeout=30)
         assert reply.status_code == 200, reply.text
 
-    def released_kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def released_kingbus(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Run a command of the release, however far the upgrade has come."""
         done = self._installed.run(*words, environment=self._environment())
         told = done.stdout + done.stderr
@@ -155,7 +155,7 @@ class ReleasedSite(Site):
     def _environment(self, turn: int = 0) -> dict[str, str]:
         return super()._environment(turn) | {"KINGBUS_TARGET_PASSWORD": self.operator_password}
 
-    def _run_kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def _run_kingbus(self, *words: str) -> subprocess.CompletedProcess[str]:
         if self._program == THIS_TREE:
             return super()._run_kingbus(*words)
         return self._installed.run(*words, environment=self._environment())

@@ -90,7 +90,7 @@ class Installed:
         done = self._python("-m", "pip", "install", "--quiet", "--no-compile", *options, url)
         assert done.returncode == 0, done.stderr
 
-    def run(self, *words: str, environment: Mapping[str, str]) -> "subprocess.CompletedProcess[str]":
+    def run(self, *words: str, environment: Mapping[str, str]) -> subprocess.CompletedProcess[str]:
         """Run its `kingbus` command."""
         return self._python("-m", "kingbus", *words, environment=environment)
 
@@ -103,7 +103,7 @@ class Installed:
         assert done.returncode == 0, done.stderr
         return set(done.stdout.splitlines())
 
-    def _python(self, *words: str, environment: Mapping[str, str] | None = None) -> "subprocess.CompletedProcess[str]":
+    def _python(self, *words: str, environment: Mapping[str, str] | None = None) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             [self.program.python, *words],
             cwd=self.program.tree,

@@ -19,7 +19,7 @@ from tests.support.waiting import wait_for
 from tests.support.world import World
 
 
-def wait_for_check(run: Callable[..., "subprocess.CompletedProcess[str]"]) -> None:
+def wait_for_check(run: Callable[..., subprocess.CompletedProcess[str]]) -> None:
     """Wait until `upgrade-check` says that any member can be stopped."""
 
     def check() -> bool:
@@ -35,7 +35,7 @@ def upgrade_member(
     node: KingbusNode,
     program: Program,
     *,
-    run: Callable[..., "subprocess.CompletedProcess[str]"],
+    run: Callable[..., subprocess.CompletedProcess[str]],
     released: str,
 ) -> str:
     """Restart a member with the program, and return its new version once the leader knows it."""

@@ -157,7 +157,7 @@ class Site:
             "KINGBUS_QUERIES_PASSWORD": ADMIN_PASSWORD,
         }
 
-    def run(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def run(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Run a command of this tree."""
         return run_kingbus(*words, environment=self.environment(), seconds=180)
 

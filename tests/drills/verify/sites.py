@@ -92,7 +92,7 @@ class Site:
         """Return the variables with which a command finds the relay and logs in at the servers."""
         return {"KINGBUS_ADMIN": self._node.admin_url, "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD}
 
-    def command(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def command(self, *words: str) -> subprocess.CompletedProcess[str]:
         return run_kingbus(*words, environment=self.environment, seconds=_COMMAND_SECONDS)
 
     def catch_up(self) -> None:

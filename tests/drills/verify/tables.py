@@ -139,7 +139,7 @@ class Tables:
     samples: tuple[Table, ...]
 
     @classmethod
-    def draw(cls, chance: random.Random, site: Site, *, needs_duplicates: bool) -> "Tables":
+    def draw(cls, chance: random.Random, site: Site, *, needs_duplicates: bool) -> Tables:
         charsets = site.source.execute(
             "SELECT character_set_name, maxlen FROM information_schema.character_sets"
             " WHERE character_set_name != 'binary' ORDER BY 1"

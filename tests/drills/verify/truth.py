@@ -48,7 +48,7 @@ def _read_tables(server: MySQLServer, schema: str, *, parses_json: bool) -> dict
             values = (_EXACT.get(kind, "{}").format(f"`{name}`") for name, kind in types.items())
             rows = run(session, f"SELECT {', '.join(values)} FROM `{table}`")
             if parses_json and "json" in types.values():
-                rows = [tuple(map(_parse_json, row, types.values())) for row in rows]
+                rows = [tuple(map(_parse_json, row, types.values(), strict=False)) for row in rows]
             found[table] = Counter(rows)
         return found
 

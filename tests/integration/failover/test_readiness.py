@@ -21,7 +21,7 @@ pytestmark = pytest.mark.mysql
 thorough = pytest.mark.thorough
 
 
-def command(cluster: KingbusCluster, *words: str) -> "subprocess.CompletedProcess[str]":
+def command(cluster: KingbusCluster, *words: str) -> subprocess.CompletedProcess[str]:
     admin = cluster.leader().admin_url
     environment = {"KINGBUS_ADMIN": admin, "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD}
     return run_kingbus(*words, environment=environment, seconds=120)

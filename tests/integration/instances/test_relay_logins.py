@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
 both = pytest.mark.parametrize("name", [MARIADB, MYSQL_9])
 
 
-def run(scene: Scene, *words: str) -> "subprocess.CompletedProcess[str]":
+def run(scene: Scene, *words: str) -> subprocess.CompletedProcess[str]:
     environment = {"KINGBUS_ADMIN": scene.node.admin_url, "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD}
     return run_kingbus(*words, "--as", ADMIN_USER, environment=environment, seconds=120)
 

@@ -80,7 +80,7 @@ def test_server_status_is_readable_with_skip_grant_tables(world: World) -> None:
         assert target.status().server_id == 5
 
 
-def promoting(port: int, user: str) -> "contextlib.closing[AdminServerConnection]":
+def promoting(port: int, user: str) -> contextlib.closing[AdminServerConnection]:
     password = Secret(ADMIN_PASSWORD)
     address = f"127.0.0.1:{port}"
     server = AdminServerConnection(address, user=user, password=password, login_seconds=60, seconds=60)

@@ -37,7 +37,7 @@ def test_docker_compose_config_accepts_the_compose_file_and_requires_its_variabl
     """Compose needs the host and both passwords, and names a variable that is missing."""
     command = [installations.of_containers("docker-compose"), "-f", "conf/compose.yaml", "config"]
 
-    def told(**passwords: str) -> "subprocess.CompletedProcess[str]":
+    def told(**passwords: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(
             [*command, "--format=json"],
             cwd=REPOSITORY,

@@ -55,6 +55,6 @@ def check_actions(scene: Scene) -> None:
 
     def is_right() -> bool:
         found = actions()
-        return len(found) == len(wanted) and all(map(str.startswith, found, wanted))
+        return len(found) == len(wanted) and all(map(str.startswith, found, wanted, strict=False))
 
     wait_for(is_right, what=f"the actions {wanted}", seconds=60, every=0.5, explain=actions)

@@ -41,7 +41,7 @@ class Site(ABC):
     restart_settings: tuple[str, ...]
     has_guards: bool
 
-    def kingbus(self, *words: str) -> "subprocess.CompletedProcess[str]":
+    def kingbus(self, *words: str) -> subprocess.CompletedProcess[str]:
         return processes.run_kingbus(words, environment=self.environment, seconds=240)
 
     def must(self, *words: str) -> None:

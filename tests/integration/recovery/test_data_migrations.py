@@ -131,7 +131,7 @@ class Site:
                 gtid = last_gtid(self.source, self.source.gtid_executed())
         return gtid
 
-    def command(self, server: MySQLServer, *words: str) -> "subprocess.CompletedProcess[str]":
+    def command(self, server: MySQLServer, *words: str) -> subprocess.CompletedProcess[str]:
         wait_for_end(self.cluster, self.source)
         environment = {
             "KINGBUS_ADMIN": self.cluster.nodes[0].admin_url,

@@ -61,11 +61,11 @@ class Scene:
         for statement in statements.split("; "):
             self.restored.execute(statement)
 
-    def follow(self, refusal: "subprocess.CompletedProcess[str]") -> None:
+    def follow(self, refusal: subprocess.CompletedProcess[str]) -> None:
         hint = hint_in(refusal.stderr.splitlines()[-1])
         self.on_server(re.search("on the server: (.*?); and repeat", hint)[1])
 
-    def recover(self, *options: str, code: int = 0) -> "subprocess.CompletedProcess[str]":
+    def recover(self, *options: str, code: int = 0) -> subprocess.CompletedProcess[str]:
         done = run_kingbus(
             *("recover", "run", "--target", f"mysql://{ADMIN_USER}@127.0.0.1:{self.restored.port}"),
             *options,

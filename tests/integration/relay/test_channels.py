@@ -376,7 +376,7 @@ def test_an_idle_channel_is_purged_to_make_space_for_a_busy_channel(world: World
     assert checked.returncode == 0, checked.stderr + checked.stdout
 
 
-def run_verify(cluster: KingbusCluster) -> "subprocess.CompletedProcess[str]":
+def run_verify(cluster: KingbusCluster) -> subprocess.CompletedProcess[str]:
     """`kingbus storage verify` of a node that has stopped."""
     node = cluster.nodes[0]
     node.stop()

@@ -95,7 +95,7 @@ class Site:
         path = self.world.directory / f"zongji-{len(self.readers)}"
         output = path.with_suffix(".out")
 
-        def start() -> "subprocess.Popen[bytes]":
+        def start() -> subprocess.Popen[bytes]:
             path.write_text("".join(f"{name}={value}\n" for name, value in options.items()))
             with output.open("a") as out:
                 started = self.stack.enter_context(subprocess.Popen([*program, str(path)], stdout=out))

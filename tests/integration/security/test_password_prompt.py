@@ -71,7 +71,7 @@ def run_with_silent_input(words: Sequence[str], environment: Mapping[str, str]) 
 
 def run_and_type(
     words: Sequence[str], environment: Mapping[str, str], piped: str | None = None
-) -> "subprocess.CompletedProcess[str]":
+) -> subprocess.CompletedProcess[str]:
     """Type the password, and check that it was asked for once, was not shown, and has worked."""
     done = run_on_terminal(words, environment, answers={QUESTION: ADMIN_PASSWORD}, piped=piped)
     assert done.stderr.count(QUESTION) == 1 and f"{QUESTION}\r\n" in done.stderr, done

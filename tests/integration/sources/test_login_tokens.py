@@ -41,7 +41,7 @@ class Scene:
         made.start()
         return made
 
-    def check(self, *options: str, **environment: str) -> "subprocess.CompletedProcess[str]":
+    def check(self, *options: str, **environment: str) -> subprocess.CompletedProcess[str]:
         words = "source", "check", f"mysql://relay@{self.rds.address}", "--login=aws-iam", *options
         return run_kingbus(*words, environment=self.rds.environment | environment)
 
@@ -73,7 +73,7 @@ def _typed(language: str) -> list[str]:
     return dict(typed_parts(text_of("login-tokens")))[language].splitlines()
 
 
-def _said(done: "subprocess.CompletedProcess[str]") -> str:
+def _said(done: subprocess.CompletedProcess[str]) -> str:
     return " ".join((done.stdout + done.stderr).split())
 
 
@@ -162,7 +162,7 @@ def test_the_relay_outlives_tokens_a_leader_and_credentials(scene: Scene) -> Non
 def test_a_check_names_what_keeps_it_from_logging_in(scene: Scene) -> None:
     rds, region = scene.rds, f"--aws-region={REGION}"
 
-    def assert_fails(done: "subprocess.CompletedProcess[str]", text: str) -> None:
+    def assert_fails(done: subprocess.CompletedProcess[str], text: str) -> None:
         assert (done.returncode, _said(done).count(text)) == (1, 1), _said(done)
         assert "X-Amz" not in _said(done)
 

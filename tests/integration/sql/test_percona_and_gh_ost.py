@@ -121,7 +121,7 @@ class Shell:
         (self.home / ".my.cnf").write_text(login)
 
     @contextmanager
-    def running(self, script: str) -> Iterator["subprocess.Popen[bytes]"]:
+    def running(self, script: str) -> Iterator[subprocess.Popen[bytes]]:
         """Run the script. The tool replaces the shell, so that the test can stop the tool."""
         script = re.sub(r"^(?=pt-|gh-ost)", "exec ", script, flags=re.MULTILINE)
         (self.home / "output").write_text("")
@@ -151,7 +151,7 @@ class Shell:
         wait_for(lambda: text in self.output(), what=repr(text), explain=self.output)
 
 
-def finish_change(shell: Shell, tool: "subprocess.Popen[bytes]", source: MySQLServer, stopped: MySQLServer) -> None:
+def finish_change(shell: Shell, tool: subprocess.Popen[bytes], source: MySQLServer, stopped: MySQLServer) -> None:
     """Check that the waiting tool alters the table only after the replica is started again."""
     before = columns(stopped)
     source.execute("UPDATE shop.orders SET total = total + 1 WHERE id < 9")

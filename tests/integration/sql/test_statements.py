@@ -394,7 +394,7 @@ def test_table_copy_tools_get_an_error_that_explains_the_relay(
     port = other.port
     other.close()
 
-    def run(program: tuple[str, ...], *options: str) -> "subprocess.CompletedProcess[str]":
+    def run(program: tuple[str, ...], *options: str) -> subprocess.CompletedProcess[str]:
         login = ("--host=127.0.0.1", f"--port={port}", f"--user={LISTENER_USER}")
         return subprocess.run(
             [*program, *login, f"--password={LISTENER_PASSWORD}", *options],

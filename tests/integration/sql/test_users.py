@@ -79,7 +79,7 @@ ALTER USER app IDENTIFIED BY 'x'
 """What a user without rights asks for its own account."""
 
 
-def order(on: "pymysql.Connection[Any]", port: int) -> list[str]:
+def order(on: pymysql.Connection[Any], port: int) -> list[str]:
     """The accounts by which a client from 127.0.0.1 is let in, each dropped for the next."""
     found = []
     while True:

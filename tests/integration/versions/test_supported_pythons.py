@@ -31,7 +31,7 @@ def test_a_cluster_replicates_on_each_supported_python_version(world: World, mod
         replica.wait_for_gtids(source.gtid_executed())
         assert replica.checksums() == source.checksums()
 
-        def kingbus(*words: str) -> "subprocess.CompletedProcess[str]":
+        def kingbus(*words: str) -> subprocess.CompletedProcess[str]:
             return subprocess.run(
                 [program.python, "-m", "kingbus", *words, "--admin", node.admin_url],
                 env=program.environment(),

@@ -31,7 +31,7 @@ SLACK_SECONDS = 2.0
 class Clocks:
     """The clocks of all machines. Without the fault, they show trio's time, and nobody purges by age."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self.is_drawn = "wrong_clock" in world.options.faults
         self._wrong = "", 0.0
@@ -58,7 +58,7 @@ class Clocks:
         if self.is_drawn:
             self._world.source.files[-1].time = int(self.true_time())
 
-    async def keep_time(self, member: "Member", directory: DataDirectory, runner) -> None:
+    async def keep_time(self, member: Member, directory: DataDirectory, runner) -> None:
         """Run the timekeeper of one process, and purge by its time while the member leads."""
         keeper = Timekeeper(
             node=member.node,
@@ -76,7 +76,7 @@ class Clocks:
                 self._purge(member, keeper.now())
             await trio.sleep(STEP_SECONDS)
 
-    def _purge(self, leader: "Member", now: float) -> None:
+    def _purge(self, leader: Member, now: float) -> None:
         world, files = self._world, leader.relay.state.files
         made = decide_automatic_purge(files, reserve_index=0, policy=POLICY, now=now)
         if not made.reason:
@@ -88,7 +88,7 @@ class Clocks:
         world.note("purges by age", leader.name)
         world._propose(leader, Command(purge=Purge(first_index=made.first.first_index)))
 
-    def missing(self, leader: "Member") -> str:
+    def missing(self, leader: Member) -> str:
         """Say what the calm still lacks. A file that a wrong clock has dated ahead is as old as the next one."""
         files = leader.relay.state.files
         is_due = self.is_drawn and len(files) > 1 and 0 < files[0].last_received <= self.true_time()

@@ -32,7 +32,7 @@ CLONES_MAX: Final = 2
 _MARK: Final = b"of a clone"
 
 
-def refuse_messages_of_clones(member: "Member") -> None:
+def refuse_messages_of_clones(member: Member) -> None:
     """Fail the run if the member's transport delivers a clone's message."""
     receive = member.node.receive
 
@@ -45,7 +45,7 @@ def refuse_messages_of_clones(member: "Member") -> None:
 
 
 class Clones:
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._count = 0
         self._running: dict[str, tuple[int, Cluster]] = {}

@@ -25,7 +25,7 @@ BLOCK_BYTES = 2 << 10
 class Copies:
     """One for each process: like `NodeReopenController`, it outlasts the node."""
 
-    def __init__(self, member: "Member", runner: VirtualRunner) -> None:
+    def __init__(self, member: Member, runner: VirtualRunner) -> None:
         self._member = member
         self._runner = runner
         self._reopening = NodeReopenController(member.disk.path)

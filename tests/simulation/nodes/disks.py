@@ -385,7 +385,7 @@ class Batch:
     def __init__(self) -> None:
         self.steps: list[tuple[str, bytes, bytes]] = []
 
-    def extend(self, other: "Batch") -> None:
+    def extend(self, other: Batch) -> None:
         self.steps += other.steps
 
     def put(self, key: bytes, value: bytes) -> None:

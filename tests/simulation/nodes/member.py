@@ -81,7 +81,7 @@ class WatchedTransport(Transport):
 class WatchedMachine:
     """The relay as the node's state machine; shows what was applied."""
 
-    def __init__(self, member: "Member") -> None:
+    def __init__(self, member: Member) -> None:
         self._member = member
 
     @property
@@ -158,7 +158,7 @@ class Member:
     snapshots: RelaySnapshots
 
     def __init__(
-        self, world: "World", name: str, disk: Disk, *, initial: Sequence[tuple[str, Sequence[str]]], is_new: bool
+        self, world: World, name: str, disk: Disk, *, initial: Sequence[tuple[str, Sequence[str]]], is_new: bool
     ) -> None:
         self.world = world
         self.name = name

@@ -24,7 +24,7 @@ AWAY_SECONDS_MAX = 20.0
 class Moves:
     """An operator who follows "Moving a member" in the manual."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         self._world = world
         self._port = 1
 

@@ -27,7 +27,7 @@ WINDOW_BYTES = 256 << 10
 class Network:
     """All links; names of members stand for their machines."""
 
-    def __init__(self, rng: random.Random, *, latency: float, find: Callable[[str], "Member | None"]) -> None:
+    def __init__(self, rng: random.Random, *, latency: float, find: Callable[[str], Member | None]) -> None:
         self._rng = rng
         self._latency = latency
         self._find = find
@@ -89,13 +89,13 @@ class Network:
         """How much of what is sent goes in one packet."""
         return size if not self.splits or self._rng.random() < 0.9 else self._rng.randint(1, size)
 
-    def forget(self, wire: "Wire") -> None:
+    def forget(self, wire: Wire) -> None:
         self._wires.pop(wire, None)
 
-    def dialler(self, name: str) -> "Dialler":
+    def dialler(self, name: str) -> Dialler:
         return Dialler(self, name)
 
-    async def connect(self, name: str, url: str, seconds: float) -> "Wire":
+    async def connect(self, name: str, url: str, seconds: float) -> Wire:
         give_up_at = trio.current_time() + seconds
         await trio.sleep_until(min(give_up_at, self.arrival()))
         target = self._find(url)
@@ -110,7 +110,7 @@ class Network:
         target.accept(there)
         return here
 
-    def _reaches(self, name: str, target: "Member") -> bool:
+    def _reaches(self, name: str, target: Member) -> bool:
         """Whether a question comes there, and its answer back."""
         is_cut = self.is_cut(name, target.name) or self.is_cut(target.name, name)
         return not (is_cut or target.is_dead_machine)
@@ -132,7 +132,7 @@ class Dialler:
 class Wire(trio.abc.Stream):
     """One end of a stream."""
 
-    peer: "Wire"
+    peer: Wire
 
     def __init__(self, network: Network, owner: str, other: str) -> None:
         self.owner = owner

@@ -32,7 +32,7 @@ PASSING = frozenset((errors.installing_snapshot_error().code,))
 class Reader:
     """See the module; `run` goes on until it is cancelled."""
 
-    def __init__(self, world: "World", number: int, rng: random.Random) -> None:
+    def __init__(self, world: World, number: int, rng: random.Random) -> None:
         self._world = world
         self._rng = rng
         self.number = number
@@ -64,11 +64,11 @@ class Reader:
         return self.place.count == count
 
     @property
-    def member(self) -> "Member | None":
+    def member(self) -> Member | None:
         """Where it reads."""
         return self._member
 
-    async def _attach(self, member: "Member") -> None:
+    async def _attach(self, member: Member) -> None:
         """Dump from one member until something ends it; it runs in that one's process."""
         ended, self._scope, self._member = trio.Event(), trio.CancelScope(), member
 
@@ -99,7 +99,7 @@ class Reader:
             heartbeat_v2_accepted=self._rng.random() < 0.5,
         )
 
-    async def _dump(self, member: "Member") -> None:
+    async def _dump(self, member: Member) -> None:
         world = self._world
         stream = Stream(self, member, self._rng)
         reading = {self.place.file_name}
@@ -131,7 +131,7 @@ class Reader:
         else:
             self.place = Place(count=self.place.count)
 
-    def arrive(self, member: "Member", file: str, position: int) -> None:
+    def arrive(self, member: Member, file: str, position: int) -> None:
         """A whole transaction came."""
         world, count = self._world, self.place.count + 1
         self.seen.append(self.place)
@@ -144,7 +144,7 @@ class Reader:
 class Stream:
     """What comes of one dump: implements `run_binlog_dump`'s sink."""
 
-    def __init__(self, reader: Reader, member: "Member", rng: random.Random) -> None:
+    def __init__(self, reader: Reader, member: Member, rng: random.Random) -> None:
         self.file = ""
         self._reader = reader
         self._member = member

@@ -32,7 +32,7 @@ ANSWER_SECONDS = 0.005
 class SourceDoor:
     """The way from one member to the source."""
 
-    def __init__(self, member: "Member") -> None:
+    def __init__(self, member: Member) -> None:
         self._member = member
 
     async def connect(
@@ -46,7 +46,7 @@ class SourceDoor:
         compression: str,
         seconds: float,
         is_bare: bool = False,
-    ) -> "SourceLink":
+    ) -> SourceLink:
         assert address == SourceLink.address
         link = SourceLink(self._member)
         await link.wait()
@@ -58,7 +58,7 @@ class SourceLink:
 
     address = "source:3306"
 
-    def __init__(self, member: "Member") -> None:
+    def __init__(self, member: Member) -> None:
         self._member = member
         self._world = member.world
         self._generation = self._world.source.generation

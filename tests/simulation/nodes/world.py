@@ -44,7 +44,7 @@ RESTART_SECONDS = (0.05, 0.5, 2.0)
 class NodeChecks(Checks):
     """The first layer's checks, of members in the place of hosts."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: World) -> None:
         super().__init__(world)
         voters = to_raft_conf_state(world.first).voters
         self.last_configuration = (len(voters), ConfState(voters=voters))
@@ -606,7 +606,7 @@ class World:
             await trio.sleep(CHECK_SECONDS)
         raise AssertionError(f"after {CALM_SECONDS_MAX:g} s without progress still missing: {what}")
 
-    def _missing(self, marker: "_Marker") -> str:
+    def _missing(self, marker: _Marker) -> str:
         leader = self.leader()
         if leader is None:
             return "a leader"

@@ -97,7 +97,7 @@ class Shared:
     index: int = 10
     changes: int = 0
     """Commands but for the audit's, which notes refused requests, too."""
-    nodes: "dict[int, FakeNode]" = field(default_factory=dict)
+    nodes: dict[int, FakeNode] = field(default_factory=dict)
 
 
 @dataclass
@@ -148,7 +148,7 @@ class FakeNode:
         return self.shared.leader_id
 
     @property
-    def leadership(self) -> "FakeNode":
+    def leadership(self) -> FakeNode:
         return self
 
     @property
@@ -503,7 +503,7 @@ class FakePurger:
         return [each for each in self.lost if each.retention_need.channel == channel]
 
     @property
-    def replicas(self) -> "FakePurger":
+    def replicas(self) -> FakePurger:
         return self
 
     async def purge_to(self, name: str, *, channel: int = 0) -> None:

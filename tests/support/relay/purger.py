@@ -103,7 +103,7 @@ class DefaultChannel(GatedChannel):
     name = ""
     number = 0
 
-    def __init__(self, rig: "Rig") -> None:
+    def __init__(self, rig: Rig) -> None:
         super().__init__()
         self._rig = rig
 

@@ -37,14 +37,14 @@ class MemoryAdministration:
     known: dict[str, Collection[str]] = field(default_factory=dict)
     others: list[RelayUserAccount] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
-    named: dict[str, "MemoryAdministration"] = field(default_factory=dict)
+    named: dict[str, MemoryAdministration] = field(default_factory=dict)
 
     async def change_source(self, change: SourceSettingsChange, *, is_admin: bool = True) -> None:
         if self.is_started:
             raise io_thread_running_error()
         self.asked.append(change)
 
-    def for_channel(self, name: str) -> "MemoryAdministration | None":
+    def for_channel(self, name: str) -> MemoryAdministration | None:
         return self.named.get(name)
 
     async def start_receiver(self) -> bool:
@@ -111,7 +111,7 @@ class MemorySource:
     purges: list[str | float | None] = field(default_factory=list)
     administration: MemoryAdministration = field(default_factory=MemoryAdministration)
     name: str = ""
-    named: dict[str, "MemorySource"] = field(default_factory=dict)
+    named: dict[str, MemorySource] = field(default_factory=dict)
 
     nodes: list[ReplicaFailoverNode] = field(default_factory=list)
     group_name: str = "aaaaaaaa-0000-5000-8000-00000000000a"
@@ -127,7 +127,7 @@ class MemorySource:
         return ""
 
     @property
-    def channels(self) -> "dict[str, MemorySource]":
+    def channels(self) -> dict[str, MemorySource]:
         return {self.name: self, **self.named}
 
     def gtid_executed(self) -> str:
@@ -171,10 +171,10 @@ class MemorySource:
     def bytes_until_purge(self, file: str) -> int | None:
         return {"binlog.000003": 5000}.get(file)
 
-    def with_names_rising_after_place(self) -> "MemorySource":
+    def with_names_rising_after_place(self) -> MemorySource:
         return self
 
-    def as_of_recovery_end(self, end: BinlogStopPosition) -> "MemorySource":
+    def as_of_recovery_end(self, end: BinlogStopPosition) -> MemorySource:
         return replace(self, executed=str(end.executed), files=[(end.file, end.position)], semi_sync=False)
 
     async def purge_binlogs(self, *, to: str = "", before: float | None = None) -> Sequence[SqlWarningNote]:

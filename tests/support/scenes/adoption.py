@@ -84,7 +84,7 @@ class Scene:
             explain=lambda: channels(replica),
         )
 
-    def add(self, replica: MySQLServer, *words: str) -> "subprocess.CompletedProcess[str]":
+    def add(self, replica: MySQLServer, *words: str) -> subprocess.CompletedProcess[str]:
         environment = {"KINGBUS_ADMIN": self.node.admin_url, "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD}
         command = ("instance", "add", f"{replica.host}:{replica.port}", "--as", ADMIN_USER)
         return run_kingbus(*command, *words, environment=environment, seconds=120)

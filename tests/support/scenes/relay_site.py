@@ -95,7 +95,7 @@ class Haproxy:
         self._loaded = (self._home / PROXY_FILE).read_text()
         self._processes.append(processes.start(command, log=self.log, directory=self._home))
 
-    def connect(self, login: Mapping[str, str]) -> "pymysql.Connection[Any]":
+    def connect(self, login: Mapping[str, str]) -> pymysql.Connection[Any]:
         """Log in at whichever node it leads to."""
         assert self._processes[-1].poll() is None, processes.tail(self.log)
         return wait_for(
@@ -151,7 +151,7 @@ class RelaySite:
         """Run a kingbus command that may end with any status, and return its output."""
         return self._run(line).stdout
 
-    def _run(self, line: str) -> "subprocess.CompletedProcess[str]":
+    def _run(self, line: str) -> subprocess.CompletedProcess[str]:
         variables, words = self._split(line)
         done = processes.run_kingbus(words, environment=variables, seconds=240, cwd=self._world.directory)
         sys.stdout.write(f"$ {line}\n{done.stdout}{done.stderr}")

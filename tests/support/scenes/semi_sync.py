@@ -97,7 +97,7 @@ class Committing(workload.WritingThread):
                 try:
                     with connection.cursor() as cursor:
                         cursor.execute("INSERT INTO shop.orders (id, item) VALUES (%s, 'x')", (self._next,))
-                except (pymysql.err.OperationalError, pymysql.err.InterfaceError, OSError):
+                except pymysql.err.OperationalError, pymysql.err.InterfaceError, OSError:
                     return  # the source is dead, and whether this one is there nobody knows
                 self.returned.append(self._next)
                 self._next += 1

@@ -10,11 +10,11 @@ from tests.support.cluster import LISTENER_PASSWORD, KingbusNode
 OPERATOR = "operator"
 
 
-def connect(port: int, user: str, password: str) -> "pymysql.Connection[Any]":
+def connect(port: int, user: str, password: str) -> pymysql.Connection[Any]:
     return pymysql.connect(host="127.0.0.1", port=port, user=user, password=password, ssl_disabled=True)
 
 
-def answer(on: "pymysql.Connection[Any]", sql: str) -> object:
+def answer(on: pymysql.Connection[Any], sql: str) -> object:
     """Names of columns and rows, or the error's number."""
     with on.cursor() as cursor:
         try:
@@ -30,7 +30,7 @@ def _text(value: object) -> str:
     return re.sub(r" AS ('(\\.|[^'\\])*'|<secret>) REQUIRE", " AS ... REQUIRE", text, flags=re.DOTALL)
 
 
-def operator_at(node: KingbusNode) -> "pymysql.Connection[Any]":
+def operator_at(node: KingbusNode) -> pymysql.Connection[Any]:
     """A second user of a listener, which administers."""
     body = {"addr": node.listen_address, "user": OPERATOR, "password": LISTENER_PASSWORD}
     node.ask("PUT", "/binlog/server/start", {**body, "admin": True})

@@ -38,7 +38,7 @@ class Comparison(Scene):
 
     def command(
         self, *words: str, server: MySQLServer | None = None, user: str = ADMIN_USER
-    ) -> "subprocess.CompletedProcess[str]":
+    ) -> subprocess.CompletedProcess[str]:
         environment = {"KINGBUS_ADMIN": self.node.admin_url, "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD}
         command = ("instance", "verify", address(server or self.replica), "--as", user)
         return run_kingbus(*command, *words, environment=environment, seconds=120)

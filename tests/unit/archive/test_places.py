@@ -110,7 +110,7 @@ class Life:
         self.pull(file_of(10))
         yield
 
-    async def live(self, count: int = 99) -> "Life":
+    async def live(self, count: int = 99) -> Life:
         for _ in zip(range(count), self.steps(), strict=False):
             await self.archive.archiver.pieces.step()
             await self.archive.archive_all()

@@ -80,7 +80,7 @@ ONE_OFF = {
 class Node(DefaultChannel):
     """A node's connections and its tracker."""
 
-    def __init__(self, site: "Site", flavor: str) -> None:
+    def __init__(self, site: Site, flavor: str) -> None:
         super().__init__(site.rig)
         self.registry = ConnectionRegistry(MemorySource(flavor=flavor), clock=trio.current_time)
         self.is_released = False

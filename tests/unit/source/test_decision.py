@@ -323,7 +323,7 @@ class Server:
     history: list[Transaction] = field(default_factory=list)
     is_up: bool = True
     read_only: bool = True
-    upstream: "Server | Estate | None" = None
+    upstream: Server | Estate | None = None
     is_stopped: bool = False
 
     def fetch(self) -> None:

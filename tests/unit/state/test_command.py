@@ -84,7 +84,7 @@ def test_decoding_random_bytes_raises_only_malformed_or_unknown_version_errors(d
     """Whatever the bytes are, the answer is a command or one of the two errors."""
     try:
         command, _ = decode_command(data)
-    except (MalformedCommandError, UnknownCommandVersionError):
+    except MalformedCommandError, UnknownCommandVersionError:
         return
     assert command.WhichOneof("kind") is not None
 

@@ -141,7 +141,7 @@ def calls_of_a_write(store, index):
     def note(frame, event, function):
         if event == "call":
             calls.append(frame.f_code.co_name)
-        # Python 3.14 reports a lock's `__enter__`, which 3.11 calls without a report.
+        # A lock's `__enter__` is reported too, and belongs to its `__exit__`.
         elif event == "c_call" and function.__name__ not in {"setprofile", "__enter__"}:
             calls.append(function.__name__)
 

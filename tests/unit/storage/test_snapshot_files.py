@@ -82,7 +82,7 @@ def test_a_snapshot_install_survives_a_power_loss_at_any_log_operation(logs, dir
             store.publish(write)
             store.note_idle()
             lost = False
-        except (PowerLostError, StorageError):
+        except PowerLostError, StorageError:
             lost = True
         logs.disk.lose_power()
 
@@ -95,7 +95,7 @@ def test_a_snapshot_install_survives_a_power_loss_at_any_log_operation(logs, dir
         logs.disk.operations_left = crashes // 2
         try:
             resume_snapshot_install(directory, database, again)
-        except (PowerLostError, StorageError):
+        except PowerLostError, StorageError:
             assert database.installing() == SNAPSHOT
         logs.disk.lose_power()
 

@@ -34,7 +34,7 @@ class KeyCollationNormalizer:
         no-break space or NUL.
         """
         distinct = list(set(keys))
-        parts = map(self._normalize_column_values, self._columns, zip(*distinct, strict=True))
+        parts = map(self._normalize_column_values, self._columns, zip(*distinct, strict=True), strict=False)
         return dict(zip(distinct, map("\t".join, zip(*parts, strict=True)), strict=True))
 
     def _normalize_column_values(self, column: ColumnDefinition, literals: Sequence[str]) -> Iterable[str]:

@@ -234,7 +234,9 @@ class TableChangeDecoder:
             numbered_changes: list[RowChangesWithTransactionNumber] = []
             for run, before, after in self._decode_row_images(runs):
                 if before and after:
-                    numbered_changes.append((run.turn, list(map(self._complete_update_images, before, after))))
+                    numbered_changes.append(
+                        (run.turn, list(map(self._complete_update_images, before, after, strict=False)))
+                    )
                     if self._sources and decoder.added:
                         self._refuse_if_computed_input_changed(numbered_changes[-1][1], lost=decoder.has_lost_updates)
                 else:

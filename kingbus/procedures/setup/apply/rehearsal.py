@@ -91,7 +91,7 @@ class Rehearsal:
                     test = RelayLoginTest(self._relay, user=None, listeners=listeners)
                     try:
                         test.find_working_endpoint(server, facts, link, {})
-                    except (AdminApiError, ServerError):
+                    except AdminApiError, ServerError:
                         raise
                     except KingbusError as error:
                         raise SetupError(str(error), hint=choose_login_hint(error)) from error

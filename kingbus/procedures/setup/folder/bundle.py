@@ -128,7 +128,7 @@ def _unpack(data: bytes) -> dict[str, bytes]:
                 content = tar.extractfile(entry)
                 assert content is not None
                 files[name] = content.read()
-    except (tarfile.TarError, OverflowError, RecursionError):
+    except tarfile.TarError, OverflowError, RecursionError:
         raise ValueError("it is no tar file, or was cut off") from None
     if missing := sorted(known - OPTIONAL - set(files)):
         raise ValueError(f"it lacks {missing[0]}")
@@ -138,7 +138,7 @@ def _unpack(data: bytes) -> dict[str, bytes]:
 def _parse_manifest(data: bytes) -> tuple[str, str, int, int]:
     try:
         manifest = json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         manifest = None
     match manifest:
         case {"format": number} if number != _FORMAT:

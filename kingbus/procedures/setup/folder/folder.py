@@ -87,7 +87,7 @@ class Folder:
             return ""
         return templates.keep_proxy_ports(templates.proxy_config(self.site, self.ca), self.proxy)
 
-    def save(self, path: Path, before: "Folder | None") -> dict[str, bool]:
+    def save(self, path: Path, before: Folder | None) -> dict[str, bool]:
         """Write what differs from `before`, all or nothing. Return whether each changed file still exists."""
         old, new = before._files() if before else {}, self._files()  # noqa: SLF001
         changed = {name: new.get(name) for name in sorted(old | new) if old.get(name) != new.get(name)}
@@ -115,7 +115,7 @@ class Folder:
 def parse_keys(text: str, *, what: str) -> ClusterKeyring:
     try:
         return ClusterKeyring.from_peer_reply(bytes.fromhex(text))
-    except (ValueError, SecretError):
+    except ValueError, SecretError:
         raise SetupError(f"{what} is missing or damaged", hint=LOST_FOLDER_HINT) from None
 
 

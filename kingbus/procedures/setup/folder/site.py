@@ -209,7 +209,7 @@ class Site:
                 f"cannot read {path}: {error.strerror}",
                 hint=f"name the folder that `kingbus setup prepare` wrote; {LOST_FOLDER_HINT}",
             ) from None
-        except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
+        except ValueError, KeyError, TypeError, OverflowError, RecursionError:
             raise SetupError(f"{path} is damaged", hint=f"restore the file; {LOST_FOLDER_HINT}") from None
 
 

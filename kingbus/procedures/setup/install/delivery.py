@@ -47,7 +47,7 @@ class Delivery:
             found = json.loads(data)
             owed = tuple(map(str, found["owed"]))
             return cls(revision=int(found["revision"]), secrets_revision=int(found["secrets_revision"]), owed=owed)
-        except (ValueError, KeyError, TypeError, OverflowError, RecursionError):
+        except ValueError, KeyError, TypeError, OverflowError, RecursionError:
             raise SetupError(f"{what} is damaged", hint="delete it, and install the site's current bundle") from None
 
     def encode(self) -> bytes:

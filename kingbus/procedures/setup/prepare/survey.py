@@ -126,7 +126,7 @@ def _read_dump_hosts(link: AdminServerConnection) -> list[str]:
     return [str(row["host"]).rsplit(":", 1)[0] for row in link.run_first_accepted_statement(_DUMPS_SQL) or []]
 
 
-def _connect(account: OperatorAccount, address: str) -> "closing[AdminServerConnection]":
+def _connect(account: OperatorAccount, address: str) -> closing[AdminServerConnection]:
     return closing(account.create_server_connection(address, login_seconds=LOGIN_SECONDS_MAX))
 
 

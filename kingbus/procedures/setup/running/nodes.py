@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from http import HTTPStatus
 from itertools import chain
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 from kingbus.admin.api.client import (
     AdminApiError,
@@ -26,7 +26,6 @@ from kingbus.procedures.member import prepare_retry_of_failed_request
 from kingbus.procedures.setup.folder.site import Node, SetupError, Site
 from kingbus.security.secrets import Secret
 
-_T = TypeVar("_T")
 ANSWER_SECONDS_MAX: Final = 3.0
 SETTLE_SECONDS_MAX: Final = 15.0
 """How long nodes that have just been installed, or a failover, may delay the plan."""
@@ -40,7 +39,7 @@ class NotYetError(SetupError):
     """An obstacle that may pass within seconds, such as a node that is still starting."""
 
 
-def read_patiently(nodes: "SiteNodes", read: Callable[[bool], _T | None]) -> _T:
+def read_patiently[T](nodes: SiteNodes, read: Callable[[bool], T | None]) -> T:
     """Repeat `read` while it returns None, or meets an obstacle that may pass. Its argument marks the last try."""
     deadline = time.monotonic() + SETTLE_SECONDS_MAX
     while True:
@@ -61,7 +60,7 @@ def changing_nothing() -> Iterator[None]:
         raise SetupError(error.without_outcome(), hint=error.hint).with_outcome(NOTHING_CHANGED) from error
 
 
-def may_pass(nodes: "SiteNodes", error: KingbusError) -> bool:
+def may_pass(nodes: SiteNodes, error: KingbusError) -> bool:
     if isinstance(error, AdminApiError):
         return prepare_retry_of_failed_request(nodes, error)
     return isinstance(error, NotYetError | TemporaryObstacleError)

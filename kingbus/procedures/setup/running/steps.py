@@ -29,7 +29,7 @@ class Action(Enum):
     RENEW = auto()
 
     @property
-    def turn(self) -> "Action":
+    def turn(self) -> Action:
         """Nodes lose their votes in one turn, because those that are down must go first to keep the majority."""
         return Action.DEMOTE if self is Action.RETIRE_NODE else self
 

@@ -67,7 +67,7 @@ def _read_files(tar: Path) -> dict[str, str]:
                 is_plain = entry.isreg() and not entry.issparse() and 0 <= entry.size <= bundle.BYTES_MAX
                 if name in {RECEIPT, RECORD, *bundle.MODES} and is_plain and (content := archive.extractfile(entry)):
                     files[name] = content.read().decode()
-    except (tarfile.TarError, OverflowError, RecursionError, UnicodeDecodeError):
+    except tarfile.TarError, OverflowError, RecursionError, UnicodeDecodeError:
         raise SetupError(
             f"{tar} is missing, or is no whole tar file of at most {bundle.BYTES_MAX >> 20} MB", hint=hint
         ) from None
@@ -113,7 +113,7 @@ def _build_folder(files: dict[str, str], *, what: str) -> Folder:
 def _with_relay_settings(site: Site, text: str, *, what: str) -> Site:
     try:
         found: dict[str, Any] = {name: str(json.loads(text)[name]) for name in contents.RELAY_ONLY_FIELDS}
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         raise SetupError(f"{bundle.RELAY_ONLY} in {what} is damaged", hint="use another machine's files") from None
     return replace(site, kind=RELAY_ONLY, **found)
 

@@ -167,7 +167,7 @@ class Update:
         for host in self._wishes.add_nodes:
             try:
                 socket.getaddrinfo(host, 0)
-            except (OSError, UnicodeError):
+            except OSError, UnicodeError:
                 raise SetupError(f"--add-node: this machine cannot resolve {host}", hint="check the name") from None
         cluster = state.cluster
         intact = {

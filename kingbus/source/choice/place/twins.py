@@ -97,7 +97,7 @@ class LastSecond:
             if not self._theirs.is_full and self._theirs.add(found, number):
                 self._ends.append(Spot(file, int(found.ends[number])))
 
-    def count_twins(self) -> "Twins":
+    def count_twins(self) -> Twins:
         has_start = bool(self._ours.has_start and self._theirs.has_start)
         return Twins(self._ours.samples, self._theirs.samples, self._ends, has_start=has_start)
 

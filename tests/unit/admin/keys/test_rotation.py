@@ -29,7 +29,7 @@ from tests.support.admin.fakes import Member1, Pair
 class Member:
     """One with its own key file and the steps of its daemon."""
 
-    def __init__(self, rig: "Rig", made: Member1, configured: Path | None) -> None:
+    def __init__(self, rig: Rig, made: Member1, configured: Path | None) -> None:
         self.rig = rig
         self.made = made
         self.path = rig.directory / f"{made.node.id:x}.key"

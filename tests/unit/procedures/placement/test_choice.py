@@ -20,7 +20,7 @@ def test_every_layout_becomes_even_with_the_fewest_moves() -> None:
             attached = {f"{host}:2": listener for host, listener in zip("abcde", used, strict=False)}
             moves = plan_moves(attached, LISTENERS)
             assert is_even((attached | moves).values())
-            assert len(moves) == min(sum(map(str.__ne__, used, each)) for each in even)
+            assert len(moves) == min(sum(map(str.__ne__, used, each, strict=False)) for each in even)
 
 
 def test_a_replica_prefers_the_node_on_its_own_host() -> None:
