@@ -8,6 +8,8 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+from kingbus.existence import path_exists
+
 
 def replace_file_atomically(path: Path, data: bytes, *, mode: int) -> None:
     """Atomically replace the file at `path` with `data`, and fsync the file and its directory. Does blocking I/O.
@@ -36,7 +38,7 @@ def make_directory_durably(path: Path, *, mode: int = 0o750) -> None:
 
     The parent of each new directory is fsynced, because only that makes the new directory's name durable; see fsync(2).
     """
-    missing = [each for each in (path, *path.parents) if not each.exists()]
+    missing = [each for each in (path, *path.parents) if not path_exists(each)]
     path.mkdir(mode=mode, parents=True, exist_ok=True)
     for each in missing:
         sync_directory(each.parent)

@@ -18,8 +18,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 
 BASE = (
-    "api_types background backoff beat broadcast crc delay durable_files errors gtid_texts inputs log metrics"
-    " pb problems syscalls tasks texts threads version zstd"
+    "api_types background backoff beat broadcast crc delay durable_files errors existence gtid_texts inputs log"
+    " metrics pb problems syscalls tasks texts threads version zstd"
 )
 """What every layer uses. These may import each other."""
 LAYERS = (  # lowest first
@@ -253,6 +253,14 @@ def boolean_products(tree: ast.AST) -> Iterator[int]:
                 yield node.lineno
 
 
+def silent_path_checks(tree: ast.AST) -> Iterator[int]:
+    """The lines that call a method of `Path` which answers False after any error."""
+    for node in ast.walk(tree):
+        match node:
+            case ast.Call(func=ast.Attribute(attr="exists" | "is_dir" | "is_file"), args=[]):
+                yield node.lineno
+
+
 def count_statements(tree: ast.AST) -> int:
     """Count the statements of a module, without its docstrings."""
     return sum(
@@ -304,6 +312,10 @@ def check() -> list[str]:
             found += [
                 f"{path.relative_to(ROOT)}:{line}: write `if` instead of multiplying by a boolean"
                 for line in boolean_products(tree)
+            ]
+            found += [
+                f"{path.relative_to(ROOT)}:{line}: use kingbus.existence, which does not take an error for absence"
+                for line in silent_path_checks(tree)
             ]
             module = ".".join(path.relative_to(ROOT).with_suffix("").parts)
             edges += [(module, name) for _, name in imported if name.startswith("kingbus.")]

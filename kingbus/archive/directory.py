@@ -12,6 +12,7 @@ from typing import IO
 
 from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
 from kingbus.durable_files import make_directory_durably, open_with_mode_0640, sync_directory
+from kingbus.existence import folder_exists, path_exists
 
 _PARTIAL_FILE_SUFFIX = ".partial"
 _NO_HARD_LINK_ERRNOS = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK})
@@ -80,7 +81,7 @@ class DirectoryStore:
         try:
             self._require_mounted()
             # NFS remembers for a minute that a folder was absent, unless its parent is listed.
-            if not (folder.is_dir() or (folder in self._path.iterdir() and folder.is_dir())):
+            if not (folder_exists(folder) or (folder in self._path.iterdir() and folder_exists(folder))):
                 return []
             self._seen.add(prefix)
             found = (prefix + each.name for each in folder.iterdir() if each.suffix != _PARTIAL_FILE_SUFFIX)
@@ -98,7 +99,7 @@ class DirectoryStore:
         folder, oldest = self._path_for_key(prefix), time.time() - older_than_seconds
         dropped = 0
         try:
-            if not folder.is_dir():
+            if not folder_exists(folder):
                 return 0
             for each in folder.iterdir():
                 if each.suffix == _PARTIAL_FILE_SUFFIX and each.stat().st_mtime < oldest:
@@ -113,11 +114,11 @@ class DirectoryStore:
 
         They are not created again: if the archive's disk is not mounted, that would write to the underlying disk.
         """
-        if not self._path.is_dir():
+        if not folder_exists(self._path):
             raise ArchiveStorageError(f"{self._path} does not exist")
         # Iterate over a copy, because other threads add to the set.
         for prefix in tuple(self._seen):
-            if not self._path_for_key(prefix).is_dir():
+            if not folder_exists(self._path_for_key(prefix)):
                 raise ArchiveStorageError(
                     f"{self._path_for_key(prefix)} is no longer there",
                     hint="Check that the archive's disk is mounted; if the directory was "
@@ -135,7 +136,7 @@ class DirectoryUpload:
         self._path = path
         self._partial = partial
         self._at = 0
-        self._present = self._partial.stat().st_size if self._partial.exists() else 0
+        self._present = self._partial.stat().st_size if path_exists(self._partial) else 0
 
     def put(self, data: bytes) -> bool:
         end = self._at + len(data)
@@ -184,7 +185,7 @@ class DirectoryUpload:
         except OSError as error:
             if error.errno not in _NO_HARD_LINK_ERRNOS:
                 raise
-            if self._path.exists():
+            if path_exists(self._path):
                 raise FileExistsError from None
             self._partial.rename(self._path)
         else:

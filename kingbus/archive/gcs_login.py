@@ -23,6 +23,7 @@ from google.auth.transport.requests import Request
 
 from kingbus.archive.errors import ArchiveStorageError
 from kingbus.archive.time_limits import CONNECT_SECONDS_MAX, READ_SECONDS_MAX, REREAD_SECONDS
+from kingbus.existence import regular_file_exists
 from kingbus.inputs.archive_locations import find_gcs_emulator
 from kingbus.inputs.reasons import describe_connection_failure
 from kingbus.log import get_logger
@@ -148,7 +149,7 @@ def _gcloud_file() -> Path | None:
     # A service's user may have no home directory, or none that it can read.
     with suppress(OSError, RuntimeError):
         directory = os.environ.get("CLOUDSDK_CONFIG") or Path.home() / ".config/gcloud"
-        if (file := Path(directory, "application_default_credentials.json")).is_file():
+        if regular_file_exists(file := Path(directory, "application_default_credentials.json")):
             return file
     return None
 

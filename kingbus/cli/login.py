@@ -23,6 +23,7 @@ from kingbus.cli.common.options import TokenFileOption
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.cli.common.trust import build_admin_tls_settings
 from kingbus.cli.config.file import cluster_key_file_path, load_config_or_print_problems
+from kingbus.existence import path_exists
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -83,7 +84,7 @@ def _tls_settings_from_cluster_key(url: str, config: Config, fingerprint: str) -
     key_file, deadline = (cluster_key_file_path(config), time.monotonic() + _CLUSTER_KEY_WAIT_SECONDS_MAX)
     while True:
         try:
-            if not key_file.exists():
+            if not path_exists(key_file):
                 with AdminClient(url, tls=ClientTls(verifies=False)) as api:
                     api.get_authority()
             tls = build_admin_tls_settings(None, [key_file], config.data_dir)

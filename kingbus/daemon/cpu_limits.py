@@ -5,6 +5,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
+from kingbus.existence import path_exists
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CpuLimit:
@@ -46,7 +48,7 @@ def _find_control_groups(root: Path) -> Iterator[Path]:
 
 
 def _read_limit(folder: Path) -> CpuLimit | None:
-    if (file := folder / "cpu.max").exists():
+    if path_exists(file := folder / "cpu.max"):
         quota, period = file.read_text().split()
     else:
         file = folder / "cpu.cfs_quota_us"

@@ -11,6 +11,7 @@ from typing import Final
 
 from kingbus.config import ArchiveSection
 from kingbus.durable_files import replace_file_atomically, sync_directory
+from kingbus.existence import path_exists
 from kingbus.storage.layout import RESTORE_ORIGIN_FILE
 
 TRIAL_RESTORE_WARNING_TEXT: Final = (
@@ -41,7 +42,7 @@ def record_restore_origin(data_dir: Path, archive: ArchiveSection | None) -> Non
     path = data_dir / RESTORE_ORIGIN_FILE
     if archive is not None:
         replace_file_atomically(path, f"{normalize_archive_location(archive)}\n".encode(), mode=0o640)
-    elif path.exists():
+    elif path_exists(path):
         path.unlink()
         sync_directory(data_dir)
 
@@ -53,8 +54,8 @@ def starts_as_trial_restore(data_dir: Path, archive: ArchiveSection | None) -> b
     The directory is a test copy if the configured `archive` differs from the archive that it was restored from.
     """
     path = data_dir / RESTORE_ORIGIN_FILE
-    if path.exists() and path.read_text().strip() == normalize_archive_location(archive):
+    if path_exists(path) and path.read_text().strip() == normalize_archive_location(archive):
         # This cluster writes to the archive from which it was restored, so it replaces the original cluster. Delete the
         # restore marker, so that a later change of the archive's location does not turn it into a test restore.
         record_restore_origin(data_dir, None)
-    return path.exists()
+    return path_exists(path)

@@ -14,6 +14,7 @@ import trio
 from google.protobuf.message import DecodeError
 
 from kingbus.errors import KingbusError
+from kingbus.existence import path_exists
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member, normalize_url, normalize_urls
 from kingbus.node.discovery import ClusterInfoReply, fetch_cluster_info
@@ -212,7 +213,7 @@ async def prepare_node_start(
     Call this before opening the Raft log. `members` is the member list stored in the node's database. The callback
     `admit` fetches the cluster's secret key for a joining node. Raises the same errors as `decide_start_mode`.
     """
-    if (directory.path / LOST_LOG_MARKER_FILE).exists():
+    if path_exists(directory.path / LOST_LOG_MARKER_FILE):
         raise emptied_directory_error(config.name)
     torn, identity = directory.has_torn_log, directory.identity
     joined = read_membership_saved_at_join(directory)
@@ -224,7 +225,7 @@ async def prepare_node_start(
         has_log=directory.has_log or (torn and (joined is not None or not config.is_new)),
         is_removed=has_member_removed_marker(directory),
         joined=joined,
-        asked_to_join=(directory.path / MEMBERS_AT_JOIN_FILE).exists(),
+        asked_to_join=path_exists(directory.path / MEMBERS_AT_JOIN_FILE),
     )
     if isinstance(decision, RestartDecision):
         return await _prepare_restart(config, decision, members, joined, ask)
@@ -445,7 +446,7 @@ async def require_acked_entries_in_log(
 
 def has_member_removed_marker(directory: DataDirectory) -> bool:
     """Return whether the data directory has the marker file which says that its node was removed from the cluster."""
-    return (directory.path / NODE_REMOVED_MARKER_FILE).exists()
+    return path_exists(directory.path / NODE_REMOVED_MARKER_FILE)
 
 
 def emptied_directory_error(name: str) -> BootstrapError:

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from kingbus.errors import KingbusError
+from kingbus.existence import path_exists
 from kingbus.node.bootstrap import emptied_directory_error, has_member_removed_marker, require_directory_of_member
 from kingbus.node.force_new_cluster import LOG_READ_BATCH_BYTES, SurvivingMember, convert_to_new_cluster, examine
 from kingbus.relay.check import apply_raft_entry_to_state
@@ -67,7 +68,7 @@ def lock_and_inspect_member(data_dir: Path, *, key_file: Path | None = None) -> 
         if identity is None or not directory.has_log:
             raise CannotForceClusterError(f"{data_dir} holds no member with a log")
         require_directory_of_member(identity.name, identity, is_removed=has_member_removed_marker(directory))
-        if (data_dir / LOST_LOG_MARKER_FILE).exists():
+        if path_exists(data_dir / LOST_LOG_MARKER_FILE):
             raise emptied_directory_error(identity.name)
         database = StateStore.open(directory.rocksdb_path)
         try:
@@ -154,7 +155,7 @@ def _summarize_member_data(
     }
     if state.cluster_key is not None:
         place = key_file or "the data directory"
-        is_there = state.cluster_key.key_id in keys if key_file else (directory.path / CLUSTER_KEY_FILE).exists()
+        is_there = state.cluster_key.key_id in keys if key_file else path_exists(directory.path / CLUSTER_KEY_FILE)
         summary["cluster_key"] = f"in {place}" if is_there else f"not in {place}"
     if survivor.has_interrupted_attempt:
         summary["unfinished"] = "this completes an interrupted recovery"

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.errors import REPLACE_MEMBER_ADVICE, KingbusError
+from kingbus.existence import folder_exists, path_exists
 from kingbus.raft.types import Entry, EntryType
 from kingbus.relay.check import verify_state_against_raft_log
 from kingbus.state.command import head_bytes
@@ -44,7 +45,7 @@ def repair_data_directory_from_peer(data_dir: Path, api: AdminClient, *, key_fil
     with DataDirectory.open_existing(data_dir) as directory:
         if directory.identity is None:
             raise RepairRefusedError(f"{data_dir} holds no member")
-        if not directory.log_path.is_dir():
+        if not folder_exists(directory.log_path):
             raise RepairRefusedError(
                 f"{data_dir} has no log",
                 hint="If this member has never run, there is nothing to repair, so just "
@@ -85,7 +86,7 @@ def _make_entry_fetcher(api: AdminClient) -> Callable[[int, int], Sequence[Entry
 
 def _repair_database(directory: DataDirectory, keys: LogEncryptionKeyring, *, compares: bool) -> Iterator[str]:
     path = directory.rocksdb_path
-    if not path.exists():
+    if not path_exists(path):
         return
     log = RaftLogStore.open_for_reading(directory.log_path, keys=keys)
     try:

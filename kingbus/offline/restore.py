@@ -31,6 +31,7 @@ from kingbus.daemon.startup.archive import create_archive_store
 from kingbus.daemon.startup.options import NodeOptions
 from kingbus.daemon.startup.start import open_raft_log
 from kingbus.daemon.trial import record_restore_origin
+from kingbus.existence import path_exists
 from kingbus.inputs.units import format_size
 from kingbus.membership.cluster import Cluster
 from kingbus.security.secrets import ClusterKeyring
@@ -95,7 +96,7 @@ def _restorable_binlog_bytes_max(config: Config) -> int:
 
 
 def _check_free_disk_space(data_dir: Path, plan: RestorePlan) -> None:
-    there = next(each for each in (data_dir, *data_dir.absolute().parents) if each.exists())
+    there = next(each for each in (data_dir, *data_dir.absolute().parents) if path_exists(each))
     free, needed = (shutil.disk_usage(there).free, int(plan.total_bytes * RAFT_LOG_SIZE_OVERHEAD_FACTOR))
     if free < needed:
         raise RestoreError(

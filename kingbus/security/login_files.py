@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, Self
 
+from kingbus.existence import regular_file_exists
 from kingbus.inputs.text_files import TextFileError, read_normalized_text_file
 from kingbus.security.secrets import PASSWORD_FILE_BYTES_MAX, Secret
 
@@ -73,6 +74,6 @@ class FileSecret(Secret):
 def read_login_file(path: Path | None) -> LoginFile:
     """Read the file as it is now. One that is unreadable, or a pipe, counts as empty."""
     with suppress(TextFileError, OSError):
-        if path is not None and path.is_file():
+        if path is not None and regular_file_exists(path):
             return LoginFile.parse(read_normalized_text_file(path, PASSWORD_FILE_BYTES_MAX))
     return LoginFile(newest="")

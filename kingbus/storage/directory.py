@@ -14,6 +14,7 @@ from typing import Self
 
 from kingbus.crc import crc32
 from kingbus.durable_files import replace_file_atomically
+from kingbus.existence import folder_exists, path_exists
 from kingbus.storage.crash_scan import has_incomplete_first_write, log_has_raft_state
 from kingbus.storage.errors import (
     CorruptRecordError,
@@ -160,7 +161,7 @@ class DataDirectory:
         try:
             if create:
                 files.make_directory(path)
-            elif not (path / FORMAT_VERSION_FILE).exists():
+            elif not path_exists(path / FORMAT_VERSION_FILE):
                 raise StorageError(f"{path} is not a data directory of kingbus")
             directory = cls(path, files.lock(path / LOCK_FILE))
         except OSError as error:
@@ -169,7 +170,7 @@ class DataDirectory:
             directory._verify_or_write_format_version()
             if restores:
                 directory._begin_restore()
-            elif (path / RESTORE_IN_PROGRESS_MARKER_FILE).exists():
+            elif path_exists(path / RESTORE_IN_PROGRESS_MARKER_FILE):
                 raise StorageError(
                     f"the restore to {path} was not finished", hint="Run the restore again: kingbus storage restore"
                 )
@@ -240,7 +241,7 @@ class DataDirectory:
             for each in self.path.iterdir():
                 if each.name in FILES_ALLOWED_IN_EMPTY_DIRECTORY or each.name == RESTORE_IN_PROGRESS_MARKER_FILE:
                     continue
-                if each.is_dir() and not each.is_symlink():
+                if folder_exists(each) and not each.is_symlink():
                     shutil.rmtree(each)
                 else:
                     each.unlink()
@@ -262,7 +263,7 @@ class DataDirectory:
         rebuilds the database from the Raft log. This call blocks.
         """
         number = 1
-        while (aside := self.path / f"{DAMAGED_ROCKSDB_DIR_PREFIX}{number}").exists():
+        while path_exists(aside := self.path / f"{DAMAGED_ROCKSDB_DIR_PREFIX}{number}"):
             number += 1
         self._files.rename(self.rocksdb_path, aside)
         self._files.sync_directory(self.path)
@@ -353,7 +354,7 @@ def require_empty_for_restore(path: Path) -> None:
     left from an interrupted restore. Nothing is created.
     """
     try:
-        found = {each.name for each in path.iterdir()} if path.exists() else set()
+        found = {each.name for each in path.iterdir()} if path_exists(path) else set()
     except OSError as error:
         raise StorageError(f"cannot use the data directory {path}: {error}") from error
     is_unfinished = {FORMAT_VERSION_FILE, RESTORE_IN_PROGRESS_MARKER_FILE} <= found

@@ -17,6 +17,7 @@ from threading import BoundedSemaphore, Lock
 from typing import Protocol
 
 from kingbus import durable_files
+from kingbus.existence import folder_exists
 from kingbus.storage import mounts
 from kingbus.storage.errors import DirectoryInUseError
 from kingbus.syscalls import read_from_page_cache
@@ -343,7 +344,7 @@ def write_and_sync_new_file(files: FileSystem, path: Path, data: bytes) -> None:
 
 def remove_tree(files: FileSystem, path: Path) -> None:
     """Remove a file or a directory of the local disk, if it exists."""
-    if path.is_dir() and not path.is_symlink():
+    if folder_exists(path) and not path.is_symlink():
         for name in files.names(path):
             remove_tree(files, path / name)
         path.rmdir()

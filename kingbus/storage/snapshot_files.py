@@ -18,6 +18,7 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 
 from kingbus.crc import crc32
+from kingbus.existence import folder_exists
 from kingbus.pb import raft_pb2
 from kingbus.pb.record_pb2 import Members, RelayState, SnapshotData
 from kingbus.raft.types import HardState, Snapshot
@@ -161,7 +162,7 @@ def can_rebuild_database(directory: DataDirectory) -> bool:
     That needs the Raft log and, if the log has been purged, a matching snapshot in the file `log-start`. This call
     blocks.
     """
-    if not directory.log_path.is_dir():
+    if not folder_exists(directory.log_path):
         return False
     found, identity = (find_log_segment_chain(LocalFileSystem(), directory.log_path), directory.identity)
     if found is None or identity is None:

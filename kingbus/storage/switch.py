@@ -8,6 +8,7 @@ import json
 import zlib
 from pathlib import Path
 
+from kingbus.existence import folder_exists, path_exists
 from kingbus.storage.errors import CorruptRecordError
 from kingbus.storage.files import FileSystem, open_descriptor, remove_tree, write_all_buffers, write_and_sync_new_file
 from kingbus.storage.layout import PENDING_FILE_OPERATIONS_FILE
@@ -71,12 +72,12 @@ def finish_atomic_file_changes(files: FileSystem, root: Path) -> None:
     files.sync_directory(root)
     moves = [(root / source, (root / target).resolve()) for source, target in moves]
     for source, target in moves:
-        if not (source.exists() or target.exists()):
+        if not (path_exists(source) or path_exists(target)):
             raise CorruptRecordError(listing, 0, f"it names {source}, which is missing")
     for source, target in moves:
-        if source.is_dir():
+        if folder_exists(source):
             remove_tree(files, target)
-        if source.exists():
+        if path_exists(source):
             files.rename(source, target)
     _sync_parent_directories(files, [target for _, target in moves] + [source for source, _ in moves])
     for name, offset, data, is_end in writes:
@@ -94,5 +95,5 @@ def finish_atomic_file_changes(files: FileSystem, root: Path) -> None:
 
 def _sync_parent_directories(files: FileSystem, paths: list[Path]) -> None:
     for parent in dict.fromkeys(path.parent for path in paths):
-        if parent.exists():
+        if path_exists(parent):
             files.sync_directory(parent)

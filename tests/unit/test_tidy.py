@@ -69,6 +69,12 @@ def test_lint_rejects_multiplying_a_string_or_list_by_a_boolean(tidy):
     assert list(tidy.boolean_products(ast.parse("\n".join(refused + allowed)))) == [1, 2, 3]
 
 
+def test_lint_rejects_path_checks_that_take_an_error_for_absence(tidy):
+    refused = ["mark.exists()", "(root / name).is_dir()", "file.is_file()"]
+    allowed = ["path_exists(mark)", "expression.exists", "store.exists(key)"]
+    assert list(tidy.silent_path_checks(ast.parse("\n".join(refused + allowed)))) == [1, 2, 3]
+
+
 @pytest.mark.parametrize(
     ("text", "word"),
     [

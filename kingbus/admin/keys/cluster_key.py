@@ -17,6 +17,7 @@ import trio
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.broadcast import BroadcastNotification
 from kingbus.errors import KingbusError
+from kingbus.existence import path_exists
 from kingbus.log import get_logger
 from kingbus.node.machine import ThreadRunner
 from kingbus.node.raft_driver import RaftDriver
@@ -167,7 +168,7 @@ class ClusterKeyDistributor:
         """
         self._committed_at_start = self._node.known_commit
         announced = self._state().cluster_key
-        if self._configured is None and not self._path.exists():
+        if self._configured is None and not path_exists(self._path):
             return
         try:
             self._secret = await self._read_key_file()

@@ -17,6 +17,7 @@ from typing import BinaryIO, Final, Protocol
 from kingbus.binlog.gtid import GtidSet
 from kingbus.durable_files import open_with_mode_0640, sync_directory
 from kingbus.errors import KingbusError
+from kingbus.existence import path_exists
 
 EXPORT_READ_BYTES: Final = 4 << 20
 """How many bytes of a binlog file an export reads at a time. This is the most that the admin API returns
@@ -178,7 +179,7 @@ class _FileExporter:
     def run(self) -> ExportResult:
         present = self._bytes_already_exported()
         self._progress(self._file.name, present)
-        if self._final.exists():
+        if path_exists(self._final):
             outcome = "unchanged"
         else:
             outcome = "continued" if present else "written"

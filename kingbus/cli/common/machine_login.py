@@ -14,6 +14,7 @@ from typing import Final
 from kingbus.cli.common.logins import StoredClusterLogin
 from kingbus.cli.common.trust import derive_authorities, read_ca_certificates
 from kingbus.errors import KingbusError
+from kingbus.existence import folder_exists
 from kingbus.inputs.addresses import MemberUrl
 from kingbus.security.login_files import read_login_file
 from kingbus.security.secrets import Secret
@@ -51,7 +52,7 @@ class MachineLogin:
 
 def needs_root() -> bool:
     """Tell whether this machine has a node whose files are closed to this user."""
-    return NODE_FOLDER.is_dir() and not os.access(NODE_FOLDER, os.X_OK)
+    return folder_exists(NODE_FOLDER) and not os.access(NODE_FOLDER, os.X_OK)
 
 
 def has_node_at(url: str) -> bool:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kingbus.cli.common.errors import UsageError
+from kingbus.existence import path_exists
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client_tls import ClientTls
@@ -134,7 +135,7 @@ def build_admin_tls_settings(
         origin = "the authority that `kingbus login` stored"
         return replace(tls, authorities=login.authorities, origin=origin)
     for file in key_files:
-        if file.exists():
+        if path_exists(file):
             text = derive_authorities(file, data_dir)
             origin = f"the authority of the cluster key {file}, or one that this system trusts"
             return replace(tls, authorities=text, also_system=True, origin=origin)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from kingbus.cli.common.errors import UsageError
 from kingbus.errors import ConfigProblem
+from kingbus.existence import folder_exists
 from kingbus.inputs.archive_locations import GCS
 from kingbus.inputs.units import format_size
 
@@ -33,7 +34,7 @@ def find_startup_problems(config: Config) -> Iterator[ConfigProblem]:
         yield from _find_google_file_problems(config)
     yield from find_source_config_problems(config)
     for key, path in (("data-dir", config.data_dir), ("log-dir", config.log_dir)):
-        if path is not None and not (place := _nearest_existing_path(path)).is_dir():
+        if path is not None and not folder_exists(place := _nearest_existing_path(path)):
             yield ConfigProblem(key=key, message=f"{place} is not a directory")
 
 

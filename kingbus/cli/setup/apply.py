@@ -21,6 +21,7 @@ from kingbus.cli.source.logins import (
     show_notes,
 )
 from kingbus.errors import KingbusError
+from kingbus.existence import path_exists
 from kingbus.texts import quote_shell_word
 
 if TYPE_CHECKING:
@@ -174,7 +175,7 @@ def _list_remaining(site: Site, folder: Path, state: SiteState, *, is_complete: 
         yield f"Give {proxy} to {due}, and reload HAProxy even if the file is the same."
     for server in site.servers:
         file = folder / site.cnf_file(server, after=True)
-        if file.exists() and (is_first or str(server) in site.changes.new_servers):
+        if path_exists(file) and (is_first or str(server) in site.changes.new_servers):
             if survey := surveys.get(str(server)):
                 yield describe_after_step(survey, str(file), list(surveys.values()))
             else:

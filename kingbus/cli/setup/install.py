@@ -11,6 +11,7 @@ import typer
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.errors import ConfigError
+from kingbus.existence import path_exists
 
 if TYPE_CHECKING:
     from kingbus.config import Config
@@ -145,7 +146,7 @@ def _read_bundle(path: Path | None) -> Bundle:
     from kingbus.procedures.setup.folder.site import SetupError
 
     if path is not None and str(path) != "-":
-        if not path.exists():
+        if not path_exists(path):
             raise SetupError(
                 f"there is no {path} on this machine", hint="to send a bundle over ssh, put < before its name"
             )

@@ -33,6 +33,7 @@ from kingbus.cli.source.logins import (
     read_replica_user_credentials,
     run_hook,
 )
+from kingbus.existence import folder_exists
 from kingbus.inputs.values import parse_comma_separated_list
 from kingbus.texts import add_channel_option_to_commands
 
@@ -103,7 +104,7 @@ def guard(
     candidates = list(dict.fromkeys(str(parse_address_option("--candidate", each)) for each in named))
     account = build_operator_account("--as", user, target_password_file, servers=None)
     listeners = [parse_address_option("--listener", each) for each in listener or ()]
-    if not (save_to.is_dir() and os.access(save_to, os.W_OK)):
+    if not (folder_exists(save_to) and os.access(save_to, os.W_OK)):
         raise UsageError(f"--save-to: {save_to.absolute()} is not a writable directory")
     options = GuardOptions(
         name=f"{socket.gethostname()}/{os.getpid()}",

@@ -15,6 +15,7 @@ from kingbus.cli.common import trust
 from kingbus.cli.common.any_member import MEMBER_REQUEST_SECONDS_MAX, ClusterConnection
 from kingbus.durable_files import replace_file_atomically
 from kingbus.errors import KingbusError
+from kingbus.existence import path_exists
 from kingbus.security.login_files import read_login_file
 
 _CHECK_SECONDS: Final = 3.0
@@ -31,7 +32,7 @@ class GuardTrust:
         self._used: Path | None = None
 
     def resume(self) -> None:
-        if (text := self._read_given()) and (copy := self._name_copy(text)).exists():
+        if (text := self._read_given()) and path_exists(copy := self._name_copy(text)):
             trust.replace_ca_option(copy)
             self._used = copy
 

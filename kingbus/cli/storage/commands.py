@@ -16,6 +16,7 @@ from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.work_left import print_remaining_steps
 from kingbus.cli.storage import next_steps
 from kingbus.errors import KingbusError
+from kingbus.existence import path_exists
 from kingbus.inputs.units import format_size
 from kingbus.storage.errors import CorruptRecordError, DamagedDatabaseError, DirectoryInUseError
 
@@ -113,7 +114,7 @@ def _verify_index_matches_raft_log(directory: DataDirectory, keys: Any) -> tuple
     except MissingEncryptionKeyError as error:
         return None, f"the database was not checked: {error}; --cluster-key-file opens it"
     try:
-        if not state_path.exists():
+        if not path_exists(state_path):
             if log.first_index() > 1 and not can_rebuild_database(directory):
                 raise StateDatabaseMismatchError(
                     f"there is no database, and the log begins at index {log.first_index()}"

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import trio
 
+from kingbus.existence import folder_exists
 from kingbus.storage.layout import (
     IDENTITY_FILE,
     MEMBERS_AT_JOIN_FILE,
@@ -32,7 +33,7 @@ def is_blank(path: Path) -> bool:
     A place that cannot be written is not blank, so that opening it reports the error at once.
     """
     nearest = next(each for each in (path, *path.absolute().parents) if os.access(each, os.F_OK))
-    is_usable = nearest.is_dir() and os.access(nearest, os.W_OK | os.X_OK)
+    is_usable = folder_exists(nearest) and os.access(nearest, os.W_OK | os.X_OK)
     return is_usable and not any(os.access(path / name, os.F_OK) for name in _SIGNS_OF_A_MEMBER)
 
 

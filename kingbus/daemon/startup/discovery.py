@@ -16,6 +16,7 @@ from kingbus.admin.keys.cluster_key import CLUSTER_KEY_RPC_METHOD as KEY_METHOD
 from kingbus.admin.status.cluster_status import EXIT_REPORT_RPC_METHOD, EXIT_REPORT_SECONDS_MAX
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector, certificate_identity
 from kingbus.errors import KingbusError
+from kingbus.existence import path_exists
 from kingbus.inputs.addresses import Address
 from kingbus.net.sockets import open_listening_socket
 from kingbus.node.bootstrap import BootstrapResult
@@ -95,7 +96,7 @@ class StartupPeerClient:
         `cluster-key-file`.
         """
         path = self._directory.path / CLUSTER_KEY_FILE
-        if self._key is None and path.exists():
+        if self._key is None and path_exists(path):
             try:
                 self._key = await self._runner(ClusterKeyring.load, path)
             except SecretError as error:
@@ -266,7 +267,7 @@ class StartupPeerClient:
         """The cluster key from which this node creates its TLS certificate until it has read the key's record in the
         Raft log. None if the members do not require certificates yet.
         """
-        is_strict = self._is_strict or (self._directory.path / PEER_TLS_REQUIRED_MARKER_FILE).exists()
+        is_strict = self._is_strict or path_exists(self._directory.path / PEER_TLS_REQUIRED_MARKER_FILE)
         return self._key if is_strict else None
 
 

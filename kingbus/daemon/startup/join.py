@@ -31,6 +31,7 @@ from kingbus.daemon.startup.token_join import (
 )
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.errors import KingbusError
+from kingbus.existence import path_exists
 from kingbus.inputs.addresses import Address, MemberUrl
 from kingbus.inputs.units import format_size
 from kingbus.membership.cluster import parse_initial_cluster
@@ -182,7 +183,7 @@ def _verify_node_can_start(config: Config, directory: DataDirectory) -> None:
     if config.server is not None and config.server.addr is not None:
         open_bound_socket(config.server.addr, what="server.addr").close()
     file = config.cluster_key_file
-    if file is not None and not file.exists() and not os.access(file.parent, os.W_OK):
+    if file is not None and not path_exists(file) and not os.access(file.parent, os.W_OK):
         raise JoinRefusedError(f"cluster-key-file {file}: the cluster key cannot be written there")
 
 
@@ -244,7 +245,7 @@ async def _join_with_token(
     async with asking():
         admission = await send_join_request(introduction, token, member.model_dump(mode="json"))
     file = config.cluster_key_file or directory.path / CLUSTER_KEY_FILE
-    if config.cluster_key_file is None or not file.exists():
+    if config.cluster_key_file is None or not path_exists(file):
         try:
             await _run_in_abandonable_thread(admission.cluster_key.store, file)
         except ClusterKeyWriteError as error:
@@ -264,7 +265,7 @@ async def _create_join_marker_file(directory: DataDirectory) -> AsyncIterator[No
     have been added.
     """
     mark = directory.path / MEMBERS_AT_JOIN_FILE
-    is_first = not mark.exists()
+    is_first = not path_exists(mark)
     if is_first:
         await trio.to_thread.run_sync(directory.write_file, MEMBERS_AT_JOIN_FILE, b"")
     try:

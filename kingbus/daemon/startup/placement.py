@@ -5,6 +5,7 @@ from pathlib import Path
 from kingbus import log
 from kingbus.config.installed import NODE_CONFIG, RECEIPT, SOURCE_CA, is_closed_to_members, needs_all_addresses
 from kingbus.daemon.startup.options import NodeOptions
+from kingbus.existence import path_exists
 from kingbus.net import own_machine, sockets
 from kingbus.servers.wire.tls import relocate_ca
 
@@ -16,7 +17,7 @@ def fit_to_machine(options: NodeOptions) -> None:
     if options.is_standalone:
         return
     root = _find_root(options.config_file)
-    if root is not None and (root / SOURCE_CA).exists():
+    if root is not None and path_exists(root / SOURCE_CA):
         # The cluster stores one path for all members, but each has a root of its own.
         relocate_ca(f"/{SOURCE_CA}", root / SOURCE_CA)
     host = options.config.peer_url.address.host
@@ -36,4 +37,4 @@ def _find_root(config_file: Path | None) -> Path | None:
     if config_file is None or not (path := config_file.absolute()).match(NODE_CONFIG):
         return None
     root = path.parents[NODE_CONFIG.count("/")]
-    return root if (root / RECEIPT).exists() else None
+    return root if path_exists(root / RECEIPT) else None

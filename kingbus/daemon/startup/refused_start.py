@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from kingbus.existence import folder_exists, path_exists
 from kingbus.storage.layout import FILES_CREATED_BEFORE_JOINING
 
 
@@ -18,12 +19,12 @@ def prepare_directory_cleanup(path: Path) -> Callable[[], None]:
 
     Call this before opening the data directory: it notes which files already exist, and the cleanup keeps those.
     """
-    missing = [each for each in (path, *path.parents) if not each.exists()]
-    made = [path / name for name in FILES_CREATED_BEFORE_JOINING if not (path / name).exists()]
+    missing = [each for each in (path, *path.parents) if not path_exists(each)]
+    made = [path / name for name in FILES_CREATED_BEFORE_JOINING if not path_exists(path / name)]
 
     def clean_up() -> None:
         for each in made:
-            if each.is_dir():
+            if folder_exists(each):
                 shutil.rmtree(each, ignore_errors=True)
             else:
                 each.unlink(missing_ok=True)

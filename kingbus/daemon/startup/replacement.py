@@ -15,6 +15,7 @@ from kingbus import log
 from kingbus.config import Config
 from kingbus.daemon.startup.listed_join import joins_by_itself
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
+from kingbus.existence import folder_exists, path_exists
 from kingbus.inputs.addresses import Address, MemberUrl
 from kingbus.net.sockets import open_listening_socket
 from kingbus.node.bootstrap import fetch_cluster_info_from_members, read_membership_saved_at_join
@@ -88,7 +89,7 @@ async def has_only_failed_start_files(config: Config, directory: DataDirectory, 
     identity = directory.identity
     if identity is None or identity.name != config.name:
         return False
-    is_marked = (directory.path / LOST_LOG_MARKER_FILE).exists()
+    is_marked = path_exists(directory.path / LOST_LOG_MARKER_FILE)
     if not is_marked and await runner(lambda: directory.has_log):
         return False
     known = [*config.initial_members]
@@ -112,7 +113,7 @@ def is_unconfirmed_founding(directory: DataDirectory) -> bool:
 
     Such a directory is as good as empty, and its node may have lost its data. Blocks.
     """
-    return (directory.path / UNCONFIRMED_EMPTY_LOG_FILE).exists() and has_seen_no_election(directory.log_path)
+    return path_exists(directory.path / UNCONFIRMED_EMPTY_LOG_FILE) and has_seen_no_election(directory.log_path)
 
 
 def delete_member_files(config: Config, directory: DataDirectory) -> None:
@@ -125,7 +126,7 @@ def delete_member_files(config: Config, directory: DataDirectory) -> None:
             path = directory.path / name
             if name == CLUSTER_KEY_FILE and _is_same_file(path, config.cluster_key_file):
                 continue
-            if path.is_dir():
+            if folder_exists(path):
                 shutil.rmtree(path)
             else:
                 path.unlink(missing_ok=True)

@@ -30,6 +30,7 @@ from kingbus.daemon.startup.replacement import (
 )
 from kingbus.daemon.startup.waiting import DirectoryFilledError, FoundersChangedError, WaitingRoom
 from kingbus.daemon.trial import starts_as_trial_restore
+from kingbus.existence import path_exists
 from kingbus.inputs.addresses import MemberUrl
 from kingbus.membership.cluster import Cluster
 from kingbus.node.bootstrap import (
@@ -130,7 +131,7 @@ async def open_node(
     """
     await _wait_while_paused(options, room, runner)
     mark, damage = options.config.data_dir / ROCKSDB_DIRECTORY / DAMAGE_MARKER_FILE, ""
-    if mark.exists():
+    if path_exists(mark):
         damage = mark.read_text().strip()
         await runner(rename_corrupt_index_database, options.config.data_dir, damage)
     with ExitStack() as first:
@@ -149,7 +150,7 @@ async def open_node(
             damage = ""
         else:
             stack.push(first.pop_all())
-            return replace(opened, database_damage=damage, uses_damaged_database=mark.exists())
+            return replace(opened, database_damage=damage, uses_damaged_database=path_exists(mark))
     return replace(await _open_node(options, room, runner, stack), database_damage=damage)
 
 
@@ -170,7 +171,7 @@ def rename_corrupt_index_database(data_dir: Path, problem: str) -> bool:
     The database is left in place unless it can be rebuilt from the Raft log, or the data directory was never used.
     """
     with DataDirectory.open_existing(data_dir) as directory:
-        is_unused = directory.identity is None and not directory.log_path.exists()
+        is_unused = directory.identity is None and not path_exists(directory.log_path)
         if not (is_unused or can_rebuild_database(directory)):
             return False
         aside = directory.move_damaged_database_aside()
@@ -336,7 +337,7 @@ def _load_configured_cluster_key(options: NodeOptions, directory: DataDirectory)
     if file is None:
         return None
     has_token = joining is not None and joining.join_token is not None
-    if has_token and not directory.has_log and not file.exists():
+    if has_token and not directory.has_log and not path_exists(file):
         return None
     return ClusterKeyring.load(file)
 
@@ -422,7 +423,7 @@ def open_raft_log(
         keys=derive_log_encryption_keys(directory.path, secret),
     )
     own_key = directory.path / CLUSTER_KEY_FILE
-    if seals and own_key.exists():
+    if seals and path_exists(own_key):
         text = (
             f"{own_key} is next to the log that at-rest.encrypt seals: remove it if cluster-key-file has the same key"
         )
@@ -461,7 +462,7 @@ def _resolve_wildcard_peer_url(options: NodeOptions, directory: DataDirectory, d
     members, identity = database.members(), directory.identity
     known = Cluster.from_record(members) if members is not None else None
     own = known.get(identity.member_id) if known is not None and identity is not None else None
-    if own is None and not file.exists():
+    if own is None and not path_exists(file):
         raise _unknown_address_error(config)
     text = own.peer_urls[0] if own is not None else file.read_text(encoding="ascii").strip()
     return replace(options, config=config.model_copy(update={"peer_url": MemberUrl.parse(text)}))
@@ -497,7 +498,7 @@ def _standalone_bootstrap_config(config: Config, directory: DataDirectory) -> Bo
     identity = directory.identity
     name = identity.name if identity is not None else config.name
     file = directory.path / STANDALONE_PEER_URL_FILE
-    if not file.exists():
+    if not path_exists(file):
         # Generate a random peer URL, because the cluster id is derived from that URL. Otherwise, standalone nodes on
         # hosts with the same name would get the same cluster id.
         url = f"http://{random.SystemRandom().randbytes(8).hex()}.standalone.invalid:1"

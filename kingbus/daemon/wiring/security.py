@@ -24,6 +24,7 @@ from kingbus.daemon.tls.listener_tls import ReplicaPortTlsManager
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.daemon.tls.peer_trust import PeerCertificateRule
 from kingbus.daemon.wiring.consensus import ConsensusComponents
+from kingbus.existence import path_exists
 from kingbus.net.sockets import bound_address
 from kingbus.node.dial_back import verify_replacement_node_identity
 from kingbus.storage.directory import DataDirectory
@@ -113,5 +114,5 @@ class SecurityComponents:
 
 
 async def _record_peer_tls_required(directory: DataDirectory, runner: BlockingCallRunner) -> None:
-    if not (directory.path / PEER_TLS_REQUIRED_MARKER_FILE).exists():
+    if not path_exists(directory.path / PEER_TLS_REQUIRED_MARKER_FILE):
         await runner(directory.write_file, PEER_TLS_REQUIRED_MARKER_FILE, b"required\n")

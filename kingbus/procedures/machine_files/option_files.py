@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Final
 
+from kingbus.existence import path_exists
+
 _PACKAGE_FOLDERS: Final = frozenset({"/usr/sbin", "/usr/bin", "/usr/libexec"})
 _PACKAGE_FILES: Final = ("/etc/my.cnf", "/etc/mysql/my.cnf")
 """What the packages' servers read. Other builds have places of their own."""
@@ -38,7 +40,7 @@ def read_start_options(root: Path, program: str, arguments: Sequence[str]) -> St
     if "defaults_file" in given:
         files = [given["defaults_file"]]
     elif str(PurePosixPath(program).parent) in _PACKAGE_FOLDERS and "no_defaults" not in given:
-        files = [each for each in _PACKAGE_FILES if _exists(root, each)]
+        files = [each for each in _PACKAGE_FILES if path_exists(root / each.lstrip("/"))]
         files += filter(None, [given.get("defaults_extra_file")])
     else:
         return None
@@ -48,15 +50,6 @@ def read_start_options(root: Path, program: str, arguments: Sequence[str]) -> St
     groups = re.compile(f"{_SERVER_GROUP}(?:{re.escape(suffix)})?", re.IGNORECASE)
     values = {name: value for file in files for name, value in _read_file(root, file, groups, depth=0)}
     return StartOptions(values=values | given, file=files[-1], group=f"mysqld{suffix}")
-
-
-def _exists(root: Path, file: str) -> bool:
-    """Unlike `Path.exists` in later Pythons, raise PermissionError if a closed folder hides the answer."""
-    try:
-        (root / file.lstrip("/")).stat()
-    except FileNotFoundError:
-        return False
-    return True
 
 
 def _read_file(root: Path, file: str, groups: re.Pattern[str], *, depth: int) -> Iterator[tuple[str, str]]:

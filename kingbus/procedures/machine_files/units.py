@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from kingbus.existence import folder_exists
+
 _FOLDERS: Final = (
     "etc/systemd/system",
     "run/systemd/system",
@@ -98,7 +100,7 @@ class UnitFiles:
 
 
 def _list_folder(folder: Path) -> list[Path]:
-    return sorted(folder.iterdir()) if folder.is_dir() else []
+    return sorted(folder.iterdir()) if folder_exists(folder) else []
 
 
 def _read_lines(file: Path) -> list[str]:

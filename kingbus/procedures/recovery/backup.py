@@ -23,6 +23,7 @@ import zstandard
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.errors import KingbusError
+from kingbus.existence import folder_exists, path_exists, regular_file_exists
 from kingbus.mysql.versions import parse_server_version
 from kingbus.procedures.recovery.dump_contents import (
     SYSTEM_SCHEMAS,
@@ -253,7 +254,7 @@ def _add_gtids_from_slave_info(found: BackupContents | None, file: Path) -> Back
     server had applied as a replica.
     """
     for other in map(file.with_name, _SLAVE_INFO_FILE_NAMES if file.name in _PHYSICAL_BACKUP_INFO_FILE_NAMES else ()):
-        applied = parse_backup_text(other.read_text("latin-1")) if other.is_file() else None
+        applied = parse_backup_text(other.read_text("latin-1")) if regular_file_exists(other) else None
         if applied is not None and applied.gtids:
             found = found or BackupContents()
             gtids = _combine_gtid_sets(str(each) for each in (found.gtids, applied.gtids) if each)
@@ -315,7 +316,9 @@ def read_backup_metadata(path: Path, *, counts: bool = False) -> BackupContents:
         _require_dump_not_truncated(file, head, tail or head)
         found = _add_gtids_from_slave_info(parse_backup_text(f"{head}\n{tail}" if tail else head), file)
         _require_mysql_shell_dump_finished(file)
-        schemas = _list_backup_schemas(file) if path.is_dir() and file.name in _PHYSICAL_BACKUP_INFO_FILE_NAMES else ()
+        schemas = (
+            _list_backup_schemas(file) if folder_exists(path) and file.name in _PHYSICAL_BACKUP_INFO_FILE_NAMES else ()
+        )
     except (OSError, EOFError, lzma.LZMAError, zlib.error, zstandard.ZstdError) as error:
         reason = getattr(error, "strerror", None) or str(error)
         raise BackupError(f"the backup {path} cannot be read: {reason}") from error
@@ -359,8 +362,8 @@ def _require_mysql_shell_dump_finished(file: Path) -> None:
 
     MySQL Shell writes `@.json` and `@.sql` first, and `@.done.json` last.
     """
-    is_shells = file.name == "@.json" and file.with_name("@.sql").exists()
-    if is_shells and not file.with_name("@.done.json").exists():
+    is_shells = file.name == "@.json" and path_exists(file.with_name("@.sql"))
+    if is_shells and not path_exists(file.with_name("@.done.json")):
         raise BackupError(f"the dump {file.parent} was cut off: it has no @.done.json", hint="use another backup")
 
 
@@ -370,15 +373,15 @@ def _list_backup_schemas(file: Path) -> tuple[str, ...]:
     return tuple(
         folder.name
         for folder in sorted(folders)
-        if folder.name not in SYSTEM_SCHEMAS and folder.is_dir() and any(folder.glob("*.ibd*"))
+        if folder.name not in SYSTEM_SCHEMAS and folder_exists(folder) and any(folder.glob("*.ibd*"))
     )
 
 
 def _find_backup_metadata_file(path: Path) -> Path:
-    if not path.is_dir():
+    if not folder_exists(path):
         return path
     for name in BACKUP_METADATA_FILE_NAMES:
-        if (path / name).is_file():
+        if regular_file_exists(path / name):
             return path / name
     raise BackupError(
         f"the directory {path} has none of {', '.join(BACKUP_METADATA_FILE_NAMES)}",

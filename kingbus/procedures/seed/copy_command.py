@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from kingbus.errors import KingbusError
+from kingbus.existence import regular_file_exists
 from kingbus.inputs.addresses import Address
 from kingbus.servers.server import OperatorAccount
 from kingbus.texts import escape_and_truncate
@@ -41,7 +42,7 @@ class ShellCommandProgram:
     """Whether the program is a script passed to `sh` or `bash`, and so need not be executable."""
 
     def file(self) -> str | None:
-        if self.is_shell_argument and Path(self.name).is_file():
+        if self.is_shell_argument and regular_file_exists(Path(self.name)):
             return self.name
         return shutil.which(self.name, path=self.search_path)
 

@@ -12,6 +12,7 @@ from itertools import islice, takewhile
 from pathlib import Path
 from typing import Final
 
+from kingbus.existence import path_exists
 from kingbus.inputs.units import format_size
 from kingbus.storage.at_rest import LogEncryptionKeyring
 from kingbus.storage.copy.errors import DamagedCopyError, UnusableDonorError, translate_os_errors
@@ -116,7 +117,7 @@ class Staging:
                 "this node encrypts its Raft log, but the donor node has plain segments that are not encrypted"
             )
         places = (self._data_dir, self._log.directory, self._data_dir / ROCKSDB_DIRECTORY)
-        if len({each.stat().st_dev for each in places if each.exists()}) > 1:
+        if len({each.stat().st_dev for each in places if path_exists(each)}) > 1:
             raise UnusableDonorError(
                 f"the data directory {self._data_dir} is spread over several file systems, so "
                 "copied files cannot be moved into place"
@@ -187,7 +188,7 @@ class Staging:
         write_and_sync_new_file(files, staged.offer, self._offer.encode())
         files.sync_directory(staged.path)
         for each in wanted:
-            if (staged.state / each.name).exists():
+            if path_exists(staged.state / each.name):
                 self.done_bytes += each.size
             else:
                 self._missing.append(each)
@@ -228,7 +229,7 @@ class Staging:
         """
         following = islice(self._missing, 1, 1 + files_max)
         with translate_os_errors("store the copy"):
-            untouched = takewhile(lambda file: not self._get_partial_file_path(file).exists(), following)
+            untouched = takewhile(lambda file: not path_exists(self._get_partial_file_path(file)), following)
             return [FileRangeToFetch(file.name, 0, file.size) for file in untouched]
 
     def write(self, name: str, offset: int, data: bytes) -> None:
@@ -266,7 +267,7 @@ class Staging:
 
     def _open_partial_file(self, file: OfferedSegment | OfferedDatabaseFile) -> int:
         files, path = self._files, self._get_partial_file_path(file)
-        fd = self._fd = files.open(path, create=not path.exists(), write=True)
+        fd = self._fd = files.open(path, create=not path_exists(path), write=True)
         # If an earlier copy attempt appended an index (footer) to this segment file, resume before that footer, because
         # the sending node may have added entries there since.
         footer = read_segment_footer(files, fd)
@@ -371,6 +372,6 @@ def remove_staged_copy(data_dir: Path) -> None:
     """Delete the directory in which files copied from another node are collected, unless the installation of those
     files has begun. This call blocks.
     """
-    if not (data_dir / PENDING_FILE_OPERATIONS_FILE).exists():
+    if not path_exists(data_dir / PENDING_FILE_OPERATIONS_FILE):
         with translate_os_errors("remove the copy"):
             remove_tree(LocalFileSystem(), data_dir / COPY_STAGING_DIRECTORY)

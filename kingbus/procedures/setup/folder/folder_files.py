@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from kingbus.durable_files import replace_file_atomically, sync_directory
+from kingbus.existence import folder_exists, path_exists
 from kingbus.procedures.setup.folder.bundle import BYTES_MAX
 from kingbus.procedures.setup.folder.site import SetupError
 
@@ -58,7 +59,7 @@ def write(folder: Path, files: Mapping[str, bytes]) -> None:
     """Write these files, and delete the empty ones. Raises SetupError."""
     if not files:
         return
-    staged, is_new = folder / _UNFINISHED, not folder.exists()
+    staged, is_new = folder / _UNFINISHED, not path_exists(folder)
     with _explained(folder):
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         shutil.rmtree(staged, ignore_errors=True)
@@ -89,7 +90,7 @@ def _lock(descriptor: int, folder: Path) -> None:
 
 def _move_decided(folder: Path) -> None:
     decided = folder / _DECIDED
-    if not decided.is_dir():
+    if not folder_exists(decided):
         return
     sync_directory(folder)
     for file in sorted(decided.iterdir()):

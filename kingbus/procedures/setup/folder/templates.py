@@ -7,6 +7,7 @@ from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
 
+from kingbus.existence import path_exists
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.setup.folder.site import PROXY_FILE, SetupError, Site
 
@@ -22,7 +23,7 @@ def read_template(name: str) -> str:
 def find_template(name: str) -> Path:
     """Find a file of conf/ in the checkout, or where a wheel put it. Raises SetupError."""
     root, installed = Path(__file__).resolve().parents[4], f"share/kingbus/conf/{name}"
-    places = [root / "conf" / name] if (root / "pyproject.toml").exists() else []
+    places = [root / "conf" / name] if path_exists(root / "pyproject.toml") else []
     places.append(root / installed)  # pip install --target
     with suppress(metadata.PackageNotFoundError):
         files = metadata.files("kingbus") or ()

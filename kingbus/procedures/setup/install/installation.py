@@ -17,6 +17,7 @@ from kingbus.admin.api.client_tls import ClientTls
 from kingbus.config import Config, parse_text
 from kingbus.config.installed import RECEIPT
 from kingbus.durable_files import make_directory_durably, replace_file_atomically, sync_directory
+from kingbus.existence import folder_exists, path_exists
 from kingbus.inputs.addresses import DEFAULT_LISTENER_PORT
 from kingbus.procedures.setup.folder import templates
 from kingbus.procedures.setup.folder.bundle import (
@@ -201,7 +202,7 @@ class Installation:
 
     def _installed(self, name: str) -> bytes | None:
         path = self._root / name
-        return path.read_bytes() if path.exists() else None
+        return path.read_bytes() if path_exists(path) else None
 
     def _move_below_root(self) -> None:
         """Let the files name each other below the root. The archive is shared, so it stays."""
@@ -270,7 +271,7 @@ class Installation:
     def _had_guard(self) -> bool:
         """Return False if the node was installed without a guard, whose folder is made before any file."""
         has_node = self._installed(RECEIPT) and self._installed(NODE_CONFIG)
-        return not has_node or any((self._root / name).exists() for name in (_GUARD_FOLDER, GUARD_UNIT))
+        return not has_node or any(path_exists(self._root / name) for name in (_GUARD_FOLDER, GUARD_UNIT))
 
     def _choose_files(self) -> None:
         for name, data in self._files.items():
@@ -333,7 +334,7 @@ class Installation:
             if not is_writable:
                 self.warnings.append(f"the archive {archive} is no folder that you can write to")
             return
-        if not archive.is_dir():
+        if not folder_exists(archive):
             raise SetupError(
                 f"the archive {archive} is no directory on this machine",
                 hint="mount the same directory there on every node's machine",
@@ -391,4 +392,4 @@ def _unwritable(archive: Path, user: machine.User) -> SetupError:
 
 
 def _names_in(folder: Path) -> set[str]:
-    return {each.name for each in folder.iterdir()} if folder.exists() else set()
+    return {each.name for each in folder.iterdir()} if path_exists(folder) else set()

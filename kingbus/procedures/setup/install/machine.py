@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
+from kingbus.existence import folder_exists, regular_file_exists
 from kingbus.procedures.setup.folder.site import SetupError
 from kingbus.procedures.setup.install.services import NODE, NODE_DATA
 
@@ -79,7 +80,7 @@ def find_program() -> list[str]:
     """Return the words that run this very kingbus from any directory and environment."""
     script = Path(sysconfig.get_path("scripts"), "kingbus")
     where = _try([sys.executable, "-I", "-c", "import kingbus; print(kingbus.__path__[0])"])
-    if script.is_file() and where.stdout and Path(where.stdout.strip()).resolve() == _PACKAGE:
+    if regular_file_exists(script) and where.stdout and Path(where.stdout.strip()).resolve() == _PACKAGE:
         return [str(script)]
     return ["/usr/bin/env", f"PYTHONPATH={_PACKAGE.parent}", sys.executable, "-P", "-m", "kingbus"]
 
@@ -96,7 +97,7 @@ def require_systemd(*, with_guard: bool) -> None:
     otherwise = "`--root DIR` only writes the files, and prints the commands that start them"
     if os.geteuid() != 0:
         raise SetupError("only root can install the services", hint=f"use sudo; {otherwise}")
-    if not Path("/run/systemd/system").is_dir():
+    if not folder_exists(Path("/run/systemd/system")):
         raise SetupError("systemd does not run on this machine", hint=otherwise)
     version = re.match(r"systemd (\d+)", _run(["systemctl", "--version"]))
     if with_guard and version and int(version[1]) < _GUARD_SYSTEMD_MIN:

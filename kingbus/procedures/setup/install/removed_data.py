@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from kingbus.durable_files import make_directory_durably, sync_directory
+from kingbus.existence import path_exists
 from kingbus.storage.files import LocalFileSystem
 from kingbus.storage.layout import FILES_CREATED_AS_MEMBER, IDENTITY_FILE, LOCK_FILE, NODE_REMOVED_MARKER_FILE
 
@@ -17,15 +18,15 @@ _EVIDENCE: Final = (IDENTITY_FILE, NODE_REMOVED_MARKER_FILE)
 
 
 def is_marked(data: Path) -> bool:
-    return (data / NODE_REMOVED_MARKER_FILE).exists()
+    return path_exists(data / NODE_REMOVED_MARKER_FILE)
 
 
 def set_aside(data: Path) -> Path:
     """Return the folder that then has the member's files. Raises DirectoryInUseError or OSError."""
     names = [name for name in FILES_CREATED_AS_MEMBER if name not in _EVIDENCE] + list(_EVIDENCE)
-    names = [name for name in names if (data / name).exists()]
+    names = [name for name in names if path_exists(data / name)]
     folders = (data / f"removed-{number}" for number in itertools.count(1))
-    aside = next(each for each in folders if not any((each / name).exists() for name in names))
+    aside = next(each for each in folders if not any(path_exists(each / name) for name in names))
     files, owner = LocalFileSystem(), data.stat()
     lock = files.lock(data / LOCK_FILE)
     try:
