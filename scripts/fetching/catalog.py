@@ -13,7 +13,7 @@ from scripts.fetching import emulators
 from scripts.fetching.apt import Apt, Sources
 from scripts.fetching.conda import Conda
 from scripts.fetching.steps import FetchError, replacing, run
-from tests.support import environments, installations
+from tests.support import installations
 from tests.support.installations import Installation, MissingServerError
 
 Way = Callable[[], None]
@@ -21,7 +21,7 @@ Way = Callable[[], None]
 _RELEASES = (installations.MYSQL_57, installations.MYSQL_80, installations.MYSQL_84)
 DATABASES = ("modern", "mariadb")
 CORE = (*DATABASES, "haproxy", "strace")
-_TOOLS = ("rclone", "rsync", "faketime", "chromium", "prometheus", "python", "helm")
+_TOOLS = ("rclone", "rsync", "faketime", "chromium", "prometheus", "helm")
 USUAL = (*CORE, "old", *_RELEASES, *_TOOLS)
 EMULATORS = ("azurite", "fake-gcs")
 
@@ -173,7 +173,6 @@ def items(apt: Apt, conda: Conda) -> dict[str, Item]:
         "faketime": tool("faketime", installations.faketime_library, "libfaketime"),
         "chromium": tool("chromium", lambda: installations.chromium()[-1], "chromium", "chromium-common"),
         "prometheus": tool("prometheus", _prometheus, "prometheus"),
-        "python": Item(_pythons, [partial(_fetch_pythons, conda)]),
         "strace": tool("strace", lambda: installations.program("strace")[-1], "strace"),
         "mysqld-exporter": Item(
             lambda: installations.mysqld_exporter()[-1],
@@ -231,20 +230,6 @@ def _pip() -> Path:
     for wheel in installations.tool_directory("pip").glob("usr/share/python-wheels/pip-*.whl"):
         return wheel
     raise MissingServerError("no wheel of pip")
-
-
-def _pythons() -> str:
-    paths = [environments.interpreter(version) for version in environments.supported_pythons()]
-    for path in paths:
-        if not path.exists():
-            raise MissingServerError(f"no {path}")
-    return ", ".join(map(str, paths))
-
-
-def _fetch_pythons(conda: Conda) -> None:
-    for version in environments.supported_pythons():
-        if not environments.interpreter(version).exists():
-            conda.install(environments.python_directory(version), f"python={version}")
 
 
 def _fetch_old() -> None:

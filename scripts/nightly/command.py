@@ -1,4 +1,4 @@
-"""Run what .ci/run leaves out: the thorough tests, the supported Pythons, and the drills. It takes hours.
+"""Run what .ci/run leaves out: the thorough tests, other package versions, and the drills. It takes hours.
 
     .ci/nightly                    the nightly tier, one part after the other
     .ci/nightly --tier all         the release tier too

@@ -63,7 +63,8 @@ _GROUPS = Need(
 _HISTORY = Need("a full git clone", 'test "$(git rev-parse --is-shallow-repository)" = false')
 _DIALOGS = Need("the captured dialogs in ../shared/wire", "test -d ../shared/wire")
 _RAFT_DATA = Need("etcd's data files in ../shared/etcd-raft-testdata", "test -d ../shared/etcd-raft-testdata")
-_MACHINES = (_NETWORKS, _MOUNTS, *_programs("debootstrap", "systemd-nspawn"))
+_CONDA = Need("micromamba, mamba or conda", "command -v micromamba || command -v mamba || command -v conda")
+_MACHINES = (_NETWORKS, _MOUNTS, _CONDA, *_programs("debootstrap", "systemd-nspawn"))
 _KUBELETS = Need(
     "root, and a kernel that allows the drill's hosts (the log says why not)", "scripts/drill kubernetes --probe"
 )
@@ -155,7 +156,7 @@ DRILLS = (
     _drill("cdc", "cdc", 90, *_programs("go"), *_JAVA),
     _drill("cdc-tables", "cdc --tables --only debezium", 45, *_JAVA),
     _drill("cdc-flink-starts", "cdc --flink-starts", 45, *_JAVA),
-    _drill("clients", "clients", 120, *_programs("go", "node", "npm"), *_JAVA, fetches=_servers("mydumper")),
+    _drill("clients", "clients", 120, _CONDA, *_programs("go", "node", "npm"), *_JAVA, fetches=_servers("mydumper")),
     _drill("estate", "estate --jobs 2", 90),
     _drill("estate-catalogue", "estate --first 21 --seeds 6 --jobs 2 --catalogue 3", 45),
     _drill("filter", "filter --jobs 2", 60),
@@ -212,14 +213,14 @@ DRILLS = (
         "kubernetes",
         "kubernetes --name-seconds 30",
         120,
-        *(_KUBELETS, _HISTORY, *_programs("debootstrap", "openssl"), *_JAVA),
+        *(_KUBELETS, _HISTORY, _CONDA, *_programs("debootstrap", "openssl"), *_JAVA),
         fetches=_servers("docker", "kubernetes"),
     ),
 )
 
-_PYTHONS = tuple(
+_PACKAGES = tuple(
     Part(
-        name=f"python-{which}",
+        name=f"packages-{which}",
         command=("scripts/test", "--versions", which, "--numprocesses", "2", "tests/unit"),
         minutes=120,
         is_pytest=True,
@@ -238,7 +239,7 @@ _MEMORY = Part(
 
 RELEASE_TIER = {
     "old versions": "tests-versions tests-server-versions upgrade-* leader-kills-released",
-    "other Pythons": "python-*",
+    "other versions of the packages": "packages-*",
     "systemd and containers": "site-* image kubernetes",
     "cloud stores": "lost-cluster-azure lost-cluster-gcs",
     "third-party clients": "tests-tools cdc cdc-* clients",
@@ -264,4 +265,4 @@ def table(test_files: Iterable[str]) -> list[Part]:
         parts.append(row.part(files))
         if row.name == "problems":
             parts.append(_problem(files))
-    return [replace(part, tier=_tier(part)) for part in (*parts, *_PYTHONS, _MEMORY, *DRILLS)]
+    return [replace(part, tier=_tier(part)) for part in (*parts, *_PACKAGES, _MEMORY, *DRILLS)]

@@ -11,7 +11,7 @@ from scripts.nightly.parts import Part
 from tests.support.installations import REPOSITORY
 
 PARTS = all_parts()
-WITH_THE_WHOLE_TREE = ("python-*", "mutate", "problem-managed")
+WITH_THE_WHOLE_TREE = ("packages-*", "mutate", "problem-managed")
 
 USERS_OF_THE_ROOT = {
     "scripts/benchmark/revisions.py",

@@ -1,4 +1,4 @@
-"""A cluster works with the oldest and the newest Python and packages that are supported."""
+"""A cluster works with the oldest and the newest packages that are supported."""
 
 import subprocess
 
@@ -15,7 +15,9 @@ pytestmark = pytest.mark.mysql
 
 
 @pytest.mark.parametrize("name", [nightly("oldest"), "newest"])
-def test_a_cluster_replicates_on_each_supported_python_version(world: World, modern: Installation, name: str) -> None:
+def test_a_cluster_replicates_with_the_oldest_and_the_newest_packages(
+    world: World, modern: Installation, name: str
+) -> None:
     """It pulls, serves a replica, and answers the command line, which says what it misses."""
     program = Program(python=str(environments.python(name)))
     source = world.server(modern, "source", server_id=1)
