@@ -31,7 +31,7 @@ A cell is `yes`, `no:` with the reason, or a dash with a note where it does not 
 packages are missing is `not run`; the exit status is then 1, as for a `no`.
 
 The readers are short programs of our own, one for each library, in `tests/drills/clients/{python,go,node,java}`, with
-pinned packages. They need `go`, `node` with `npm`, or a JDK with `mvn`. They are built once and cached
+pinned packages. They need Go 1.27, Node.js 26, or Java 25 with Maven 3.10. They are built once and cached
 (`KINGBUS_CACHE`, or `.cache`). Each takes a file of `NAME=VALUE` lines and prints one line of JSON for each thing it
 receives:
 

@@ -78,7 +78,7 @@ READERS = (
     ),
     Reader(
         name="go-mysql",
-        title="go-mysql 1.13 syncer",
+        title="go-mysql 1.17 syncer",
         command=toolchains.go_reader,
         options={"client": "syncer"},
         reconnects=True,
@@ -88,7 +88,7 @@ READERS = (
     ),
     Reader(
         name="go-mysql-canal",
-        title="go-mysql 1.13 canal",
+        title="go-mysql 1.17 canal",
         command=toolchains.go_reader,
         options={"client": "canal"},
         reconnects=True,

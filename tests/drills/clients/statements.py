@@ -12,7 +12,7 @@ from tests.drills.clients.table import ATTACH, COMPRESSION, CONTENT, GTID, POSIT
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
 
 NAME = "connector-j"
-TITLE = "Connector/J 9.1"
+TITLE = "Connector/J 26.10"
 
 ANSWER_SECONDS = 60.0
 """How long all statements may take, the start of the Java machine among it."""

@@ -14,11 +14,13 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
+from scripts.fetching.conda import Conda
+from scripts.fetching.steps import FetchError
 from tests.support import installations
 
 HERE = Path(__file__).parent
 
-MAVEN_PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies"
+MAVEN_PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies"
 BUILD_SECONDS = 900.0
 """Longer than any download of packages should take; a registry that hangs is not waited for."""
 
@@ -65,7 +67,7 @@ def java_program(project: str, name: str, *first: str) -> list[str]:
         words = [f"-DoutputDirectory={jars}", "-DincludeScope=runtime"]
         _run([mvn, "-B", "-q", "-f", str(folder / "pom.xml"), MAVEN_PLUGIN, *words], target)
         sources = [str(source) for source in sorted(folder.glob("*.java"))]
-        _run([javac, "-cp", f"{jars}/*", "-d", str(target / "classes"), *sources], target)
+        _run([javac, "--release", "25", "-cp", f"{jars}/*", "-d", str(target / "classes"), *sources], target)
 
     built = _built(f"java-{project}", build)
     # Two cores: a small heap and the simple collector leave them to the servers.
@@ -75,14 +77,18 @@ def java_program(project: str, name: str, *first: str) -> list[str]:
 
 
 def tap_mysql() -> list[str]:
-    """pipelinewise-tap-mysql, with its own packages: it needs older ones than the tests have."""
+    """pipelinewise-tap-mysql, with its own packages and Python: it runs on none after 3.11."""
 
     def build(target: Path) -> None:
-        pip = [sys.executable, "-m", "pip", "install", "--no-deps", "--no-compile"]
-        _run([*pip, "--target", str(target), "-r", str(HERE / "tap/requirements.txt")], target)
+        try:
+            Conda(target / "downloads").install(target / "python", "python=3.11", "pip")
+        except FetchError as error:
+            raise UnreachableError(str(error)) from None
+        shutil.rmtree(target / "downloads")
+        pip = [str(target / "python/bin/python"), "-m", "pip", "install", "--no-deps", "--no-compile"]
+        _run([*pip, "-r", str(HERE / "tap/requirements.txt")], target)
 
-    main = "import tap_mysql; tap_mysql.main()"
-    return [_program("env"), f"PYTHONPATH={_built('tap', build)}", sys.executable, "-S", "-c", main]
+    return [str(_built("tap", build) / "python/bin/python"), "-I", "-c", "import tap_mysql; tap_mysql.main()"]
 
 
 def _program(name: str) -> str:

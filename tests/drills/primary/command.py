@@ -25,7 +25,7 @@ calls a stored function that writes. Likewise, a copy takes over while the relay
 
 The readers are a replica, Debezium, and python-mysql-replication three times: for all tables, with `only_tables`, and
 as a user with `--tables`. The last two may go by GTID. A reader stays connected, is away until the event is over, or is
-restarted twice after it. Debezium needs a JDK and Maven; --reader chooses the readers.
+restarted twice after it. Debezium needs Java 25 and Maven; --reader chooses the readers.
 
 The operator runs what `kingbus status` and `kingbus source status` print, and fills in only the place that the provider
 publishes for `--at PLACE`. It is a violation if such a command fails, if the relay stays stuck or its status DOWN, or

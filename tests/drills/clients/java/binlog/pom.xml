@@ -14,7 +14,7 @@
     <dependency>
       <groupId>com.mysql</groupId>
       <artifactId>mysql-connector-j</artifactId>
-      <version>9.1.0</version>
+      <version>26.10.0</version>
     </dependency>
   </dependencies>
 </project>
