@@ -1,7 +1,7 @@
 """Root directories of their own, where a test can install things as on a new machine.
 
-Each begins as this machine's, with the system's first users alone and an empty /opt; what is written there stays there.
-They are mounted for one process, and vanish with it.
+Each begins as this machine's, with the system's first users alone and nothing in /opt but the tests' Python. What is
+written there stays there. They are mounted for one process, and vanish with it.
 """
 
 import os
@@ -9,6 +9,7 @@ import re
 import shlex
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -133,7 +134,12 @@ class Roots:
             lines = root.path(f"etc/{file}").read_text().splitlines(keepends=True)
             kept = [line for line in lines if int(line.split(":")[2]) < 100]
             root.path(f"etc/{file}").write_text("".join(kept))
-        root.run("rm -rf /opt && mkdir /opt && ln -sf /usr/bin/python3 /usr/local/bin/python")
+        python = Path(sys.executable).resolve()
+        others = [str(each) for each in Path("/opt").glob("*") if each not in python.parents]
+        root.run(shlex.join(["rm", "-rf", *others]) + " && mkdir -p /opt")
+        for link in ("python", python.name):
+            if python != Path("/usr/local/bin", link):
+                root.run(shlex.join(["ln", "-sf", str(python), f"/usr/local/bin/{link}"]))
         return root
 
 

@@ -44,7 +44,6 @@ def build_image(directory: Path) -> Image:
     (base,) = set(re.findall(r"^FROM (\S+)", (REPOSITORY / "Dockerfile").read_text(), re.MULTILINE))
     buildah("from", "--name=base", "scratch")
     buildah("add", "base", str(base_root()), "/")
-    (Path(buildah("mount", "base")) / "usr/local/bin/python").symlink_to("/usr/bin/python3")
     buildah("config", f"--env=PATH={_BASE_PATH}", "base")
     buildah("commit", "--rm", "--format=docker", "base", base)
 

@@ -11,8 +11,8 @@ conf/kubernetes.yaml must pass, and the health check must fail for a node that h
 start after its volume was changed as Kubernetes' `fsGroup` does, and with its key in a mounted Secret. Neither Docker
 nor a kubelet is run.
 
-The drill needs root, buildah, systemd-nspawn, debootstrap and ip. After a violation, it keeps its directory with the
-output of each container.
+The drill needs root, buildah, systemd-nspawn, debootstrap, micromamba and ip. After a violation, it keeps its
+directory with the output of each container.
 """
 
 import argparse

@@ -6,7 +6,7 @@
     scripts/drill kubernetes --on DIR --only drain  use those hosts, with the tree's package laid over their image
 
 The drill needs root, debootstrap, Java with Maven, and control groups of version 1. Where the kernel refuses, it prints
-"skipped" with the reason, and its exit status is 77. Docker comes from Debian, and Kubernetes and Helm from
+"skipped" with the reason, and its exit status is 77. Docker comes from Debian, and Python, Kubernetes and Helm from
 conda-forge. Five hosts in three zones, and one with Docker, are namespaces in a network without a route out. They
 change no file or setting of this machine, and pull no image: a minimal Debian stands in for the Dockerfile's base.
 Volumes are local, and no network plugin enforces a NetworkPolicy. The kubelets update mounted files every 2 s.

@@ -9,7 +9,7 @@ from pathlib import Path
 from tests.drills.kubernetes.hosts import LAN, Host
 from tests.drills.kubernetes.shell import CommandError, Shell
 from tests.drills.site.debian import base_root
-from tests.drills.site.software import dependency_wheels
+from tests.drills.site.software import pinned_wheels
 from tests.support import processes
 from tests.support.installations import REPOSITORY
 from tests.support.waiting import wait_for
@@ -19,11 +19,12 @@ PAUSE_IMAGE = "pause:drill"
 BAD_IMAGE = "kingbus:bad"
 """It has no kingbus."""
 _DEBIAN = "debian:drill"
+_STAND_IN = "python:drill"
 _WHEELS_PORT = 8099
 _BASE = f"""
 FROM {_DEBIAN}
 ENV PATH=/usr/local/bin:/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin LANG=C.UTF-8
-RUN ln -s /usr/bin/python3 /usr/local/bin/python && printf '%s\\n' [global] no-index=true \\
+RUN printf '%s\\n' [global] no-index=true \\
     find-links=http://{LAN}:{_WHEELS_PORT}/ trusted-host={LAN} > /etc/pip.conf
 """
 _LAID_OVER = """
@@ -42,11 +43,13 @@ class Engine:
     def __init__(self, shell: Shell) -> None:
         self.host = Host(shell, "docker", 5)
         self._shell = shell
+        self._wheels = shell.directory / "wheels"
 
     def start(self) -> None:
         """Boot the host, and make the images that do not depend on the tree."""
         shell = self._shell
-        serve = [sys.executable, "-m", "http.server", "-b", LAN, "-d", str(dependency_wheels()), str(_WHEELS_PORT)]
+        self._wheels.mkdir(exist_ok=True)
+        serve = [sys.executable, "-m", "http.server", "-b", LAN, "-d", str(self._wheels), str(_WHEELS_PORT)]
         processes.start(serve, log=shell.directory / "wheels.log")
         self.host.boot()
         options = ("--exec-opt=native.cgroupdriver=cgroupfs", "--storage-driver=overlay2", "--oom-score-adjust=0")
@@ -60,16 +63,15 @@ class Engine:
             explain=lambda: processes.tail(self.host.disk / "log/dockerd.log"),
         )
         shell.run("sh", "-ec", f'tar -C "$0" -c . | docker import - {_DEBIAN}', base_root())
-        (base,) = set(re.findall(r"^FROM (\S+)", (REPOSITORY / "Dockerfile").read_text(), re.MULTILINE))
         for tag, text in (
-            (base, _BASE),
-            (PAUSE_IMAGE, f'FROM {base}\nENTRYPOINT ["sleep", "infinity"]'),
-            (BAD_IMAGE, f'FROM {base}\nUSER 999:999\nENTRYPOINT ["false"]'),
+            (_STAND_IN, _BASE),
+            (PAUSE_IMAGE, f'FROM {_STAND_IN}\nENTRYPOINT ["sleep", "infinity"]'),
+            (BAD_IMAGE, f'FROM {_STAND_IN}\nUSER 999:999\nENTRYPOINT ["false"]'),
         ):
             shell.run("docker", "build", f"--tag={tag}", "-", text=text)
 
     def copy_tree(self, commit: str = "") -> Path:
-        """Return a new directory with the image's files and conf/, of a commit or else of this tree."""
+        """Return a new directory with the image's files and conf/, of a commit or else of this tree, ready to build."""
         tree = self._shell.directory / "trees" / str(os.getpid()) / (commit or "this")
         shutil.rmtree(tree, ignore_errors=True)
         tree.mkdir(parents=True)
@@ -79,6 +81,9 @@ class Engine:
         self._shell.run(
             "sh", "-ec", f'cd "$FROM"; {pack} | tar -C "$0" -x', tree, *_BUILT_FROM, variables={"FROM": str(REPOSITORY)}
         )
+        (base,) = set(re.findall(r"^FROM (\S+)", (tree / "Dockerfile").read_text(), re.MULTILINE))
+        self._shell.run("docker", "tag", _STAND_IN, base)
+        shutil.copytree(pinned_wheels((tree / "conf/constraints.txt").read_text()), self._wheels, dirs_exist_ok=True)
         return tree
 
     def build(self, tree: Path) -> str:

@@ -7,10 +7,10 @@
     scripts/drill site --until apply      stop after that step
     scripts/drill site --hold             keep the machines after the last or a failed step, to swap code and go on
 
-The drill needs root, debootstrap and systemd-nspawn (Debian's package systemd-container). The machines are containers
-in namespaces of the drill's own, and reach no other network. Their root directory is Debian with its MariaDB and
-HAProxy, which the first run builds and keeps in the cache. MySQL 8.4 comes from the cache too. kingbus is installed
-from the wheel of this tree.
+The drill needs root, debootstrap, micromamba and systemd-nspawn (Debian's package systemd-container). The machines are
+containers in namespaces of the drill's own, and reach no other network. Their root directory is Debian with its MariaDB
+and HAProxy, and with Python from conda-forge. The first run builds it, and keeps it in the cache. MySQL 8.4 comes from
+the cache too. kingbus is installed from the wheel of this tree.
 
 The commands are taken from the pages in docs/operating, with the site's addresses and passwords. The site begins with a
 source and two direct replicas, which have default settings. The drill runs `setup prepare`, changes the servers as that

@@ -1,23 +1,27 @@
 """Build root directories of Debian for the drills that boot machines or build the image.
 
-A root takes minutes to build, so each is kept in the cache. Building needs root and debootstrap.
+A root takes minutes to build, so each is kept in the cache. Building needs root, debootstrap, and conda-forge
+for a Python that is newer than Debian's.
 """
 
 import fcntl
 import re
 import shutil
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
+from scripts.fetching.conda import Conda
 from scripts.fetching.steps import FetchError, replacing, run
-from tests.support.installations import cache_directory
+from tests.support.installations import REPOSITORY, cache_directory
 
-SUITE = "bookworm"
+SUITE, SUITE_PYTHON = "bookworm", "3.11"
+PYTHON = (REPOSITORY / ".python-version").read_text().strip()
 
 
 def base_root() -> Path:
-    """Return a minimal Debian with `python3` and `python3-venv`. Callers must not change it."""
-    return cached_root(f"debian-{SUITE}", _bootstrap)
+    """Return a minimal Debian with its own `python3`, and with `PYTHON` as `python` too. Callers must not change it."""
+    return cached_root(f"debian-{SUITE}-{PYTHON}", _bootstrap)
 
 
 def cached_root(name: str, build: Callable[[Path], None]) -> Path:
@@ -45,6 +49,10 @@ def _bootstrap(root: Path) -> None:
     run_apart(["debootstrap", *options, SUITE, str(root), _mirror()], what="building a Debian root")
     for archive in root.glob("var/cache/apt/archives/*.deb"):
         archive.unlink()
+    with tempfile.TemporaryDirectory(prefix="kingbus-conda-") as downloads:
+        Conda(Path(downloads)).install(root / "opt/python", f"python={PYTHON}")
+    for name in ("python", f"python{PYTHON}"):
+        (root / "usr/local/bin" / name).symlink_to(f"/opt/python/bin/python{PYTHON}")
 
 
 def _mirror() -> str:

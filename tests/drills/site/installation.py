@@ -4,6 +4,7 @@ import re
 
 from tests.drills.guard.applications import SCHEMA
 from tests.drills.site.databases import Database
+from tests.drills.site.debian import PYTHON
 from tests.drills.site.machines import CommandError, Machine
 from tests.drills.site.pages import Section, expect, fitted
 from tests.drills.site.sites import DBA_PASSWORD, SOURCE_PASSWORD, WHEELS, Site, at_once
@@ -39,13 +40,14 @@ def start_databases(site: Site) -> None:
 
 
 def with_wheel(commands: str, *, is_released: bool = False) -> str:
-    """Let pip take the wheel of this tree, or that of 0.6.0, in place of a copy of the repository."""
+    """Let pip take the wheel of this tree, or that of 0.6.0 with Debian's Python, in place of the repository."""
     folder = f"{WHEELS}/released" if is_released else WHEELS
-    return fitted(commands, {"conf/constraints.txt .": f"{WHEELS}/constraints.txt {folder}/kingbus-*.whl"})
+    words = {"conf/constraints.txt .": f"{folder}/constraints.txt --find-links {folder} {folder}/kingbus-*.whl"}
+    return fitted(commands, words | ({f"python{PYTHON}": "python3"} if is_released else {}))
 
 
 def _prepare_login(site: Site, machine: Machine) -> None:
-    machine.write("/etc/pip.conf", f"[global]\nno-index = true\nquiet = 1\nfind-links = {WHEELS}\n")
+    machine.write("/etc/pip.conf", "[global]\nno-index = true\nquiet = 1\n")
     if site.user != "root":
         machine.run(f"useradd --create-home {site.user}")
         machine.write(f"/etc/sudoers.d/{site.user}", f"{site.user} ALL=(ALL) NOPASSWD: ALL\n")

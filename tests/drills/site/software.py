@@ -10,7 +10,8 @@ import tempfile
 from pathlib import Path
 
 from scripts.fetching.steps import run
-from tests.drills.site.debian import SUITE, base_root, cached_root, run_apart
+from tests.drills.site.debian import PYTHON, SUITE, SUITE_PYTHON, base_root, cached_root, run_apart
+from tests.drills.upgrade.releases import released_file
 from tests.support.installations import REPOSITORY
 
 FIRST_RELEASE = "d9f006fc"
@@ -38,19 +39,23 @@ def machine_root() -> Path:
         run(["cp", "--archive", str(base_root()), str(root)], what="copying the root of Debian")
         run_apart(["chroot", str(root), "sh", "-ec", _SETUP], what="installing Debian's packages")
 
-    return cached_root(f"site-{SUITE}-{_digest(_SETUP)}", build)
+    return cached_root(f"site-{SUITE}-{PYTHON}-{_digest(_SETUP)}", build)
 
 
 def dependency_wheels() -> Path:
-    """Return the directory with the wheels that kingbus depends on, for the Python of `base_root`."""
+    """Return the directory with the wheels that kingbus depends on."""
+    return pinned_wheels(_CONSTRAINTS.read_text())
+
+
+def pinned_wheels(constraints: str, python: str = PYTHON) -> Path:
+    """Return a directory with the wheels that a constraints file names."""
 
     def download(target: Path) -> None:
-        python = run(["chroot", str(base_root()), "python3", "--version"], what="asking Debian's Python")
-        options = ["--only-binary=:all:", "--python-version", python.split()[1]]
-        command = [*_PIP, "download", *options, "--dest", str(target), "-r", str(_CONSTRAINTS)]
-        run(command, what="fetching the dependencies of kingbus")
+        pins = [line for line in constraints.splitlines() if not line.startswith("#")]
+        options = ["--only-binary=:all:", "--python-version", python]
+        run([*_PIP, "download", *options, "--dest", str(target), *pins], what="fetching the dependencies of kingbus")
 
-    return cached_root(f"wheels-{SUITE}-{_digest(_CONSTRAINTS.read_text())}", download)
+    return cached_root(f"wheels-{python}-{_digest(constraints)}", download)
 
 
 def build_wheels(directory: Path) -> None:
@@ -62,7 +67,7 @@ def build_wheels(directory: Path) -> None:
 
 
 def add_released_wheel(directory: Path) -> None:
-    """Put the wheel of `FIRST_RELEASE` into the folder `released` of that directory."""
+    """Put `FIRST_RELEASE` with its packages, for Debian's own Python, into the folder `released` of that directory."""
 
     def build(target: Path) -> None:
         with tempfile.TemporaryDirectory(prefix="kingbus-release-") as tree:
@@ -72,6 +77,9 @@ def add_released_wheel(directory: Path) -> None:
             run([sys.executable, "-m", "pip", "wheel", "--no-deps", "--wheel-dir", str(target), tree], what=what)
 
     shutil.copytree(cached_root(f"wheel-{FIRST_RELEASE}", build), directory / "released")
+    constraints = released_file(FIRST_RELEASE, "conf/constraints.txt")
+    shutil.copytree(pinned_wheels(constraints, SUITE_PYTHON), directory / "released", dirs_exist_ok=True)
+    (directory / "released/constraints.txt").write_text(constraints)
 
 
 def _digest(text: str) -> str:

@@ -1,6 +1,7 @@
 """The steps of a site's year, from the upgrade of 0.6.0 until none of its first machines is left."""
 
 import json
+import shlex
 
 from tests.drills.site import installation, operations, proxies
 from tests.drills.site.databases import Database
@@ -29,14 +30,15 @@ def upgrade(site: Site) -> None:
     members = json.loads(site.run("kingbus cluster upgrade-check --json", codes=(0, 1)))["members"]
     (leader,) = (each["name"] for each in members if each["role"] == "leader")
     first, *others = sorted(site.nodes, key=lambda each: each.name != leader)
-    pip = installation.with_wheel(_commands("Upgrading")[0])
-    site.type(f"ssh {first.name} {pip}")
+    renewal = Section("upgrading.md", "A newer Python").block("sh").strip()
+    pip = f"{renewal} && {installation.with_wheel(_commands('Upgrading')[0])}"
+    site.type(f"ssh {first.name} {shlex.quote(pip)}")
     _try_without_a_spare_node(site, first, stopped=others[0])
     _kill_installs(site, first)
     site.type(pip)
     installation.follow_steps(site, site.type(Section(_PAGE, "Upgrading").quoted("kingbus setup update")))
     expect("the node has caught up", site.type(_install_command(first)))
-    at_once(lambda machine: site.type(f"ssh {machine.name} {pip}"), others)
+    at_once(lambda machine: site.type(f"ssh {machine.name} {shlex.quote(pip)}"), others)
     at_once(lambda machine: expect("restarting kingbus ", site.type(_install_command(machine))), others)
     proxies.restart(site)
 
