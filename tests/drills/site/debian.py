@@ -53,6 +53,8 @@ def _bootstrap(root: Path) -> None:
         Conda(Path(downloads)).install(root / "opt/python", f"python={PYTHON}")
     for name in ("python", f"python{PYTHON}"):
         (root / "usr/local/bin" / name).symlink_to(f"/opt/python/bin/python{PYTHON}")
+    # A virtual environment looks for the standard library beside the link that made it.
+    (root / f"usr/local/lib/python{PYTHON}").symlink_to(f"/opt/python/lib/python{PYTHON}")
 
 
 def _mirror() -> str:
