@@ -29,7 +29,14 @@ NO_LIMIT = 2**64 - 1
 """The value for a Raft limit on bytes or entries that means "unlimited": the largest 64-bit number."""
 
 
-class EntryType(IntEnum):
+class _WireEnum(IntEnum):
+    """A number that a message or an entry carries."""
+
+    def __init__(self, *args: object, **kwds: object) -> None:
+        """Do nothing. Released versions had this method from `Enum`, which has since dropped it."""
+
+
+class EntryType(_WireEnum):
     """The kind of data in a Raft log entry: an application command, or a membership change in one of two formats."""
 
     NORMAL = 0
@@ -43,7 +50,7 @@ class EntryType(IntEnum):
 _ENTRY_TYPE_NAMES = ("EntryNormal", "EntryConfChange", "EntryConfChangeV2")
 
 
-class MessageType(IntEnum):
+class MessageType(_WireEnum):
     """The types of Raft messages, both between nodes and within one node. The names and numbers are those of etcd's
     raft.proto, such as APP for AppendEntries and HUP for "start an election".
     """
@@ -222,7 +229,7 @@ class Message:
     responses: list[Message] = field(default_factory=list)
 
 
-class ConfChangeType(IntEnum):
+class ConfChangeType(_WireEnum):
     """The operation that a Raft membership change performs on one node: add it as a voter or learner, remove it, or
     update its application data.
     """
@@ -236,7 +243,7 @@ class ConfChangeType(IntEnum):
         return "ConfChange" + _to_camel_case(self.name)
 
 
-class ConfChangeTransition(IntEnum):
+class ConfChangeTransition(_WireEnum):
     """Whether a Raft membership change uses joint consensus, in which both the old and the new voters must agree.
 
     AUTO uses joint consensus only for several operations, and the other values always do. The leader ends that phase
