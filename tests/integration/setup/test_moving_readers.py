@@ -192,7 +192,7 @@ class Journey:
         assert any(each[2] == "Transaction_payload" for each in events) == self._has_filter
         self.green.execute("PURGE BINARY LOGS TO %s", self.green.binlog_files()[1])
         page = manual.text_of("moving-out")
-        heading, *lines = self.site.run(manual.block(page, "A file and a position", "sh").strip()).splitlines()
+        heading, *lines = self.site.ask(manual.block(page, "A file and a position", "sh").strip()).splitlines()
         files = [dict(zip(re.split(r" {2,}", heading), re.split(r" {2,}", each), strict=True)) for each in lines]
         assert (files[0]["CURRENT SOURCE"], files[-1]["CURRENT SOURCE"]) == ("no", "yes")
         given_up = json.loads(self.site.run("kingbus source status --json"))["given_up_gtid_set"]
