@@ -6,6 +6,7 @@ import venv
 from collections.abc import Mapping
 from pathlib import Path
 
+from tests.support.first_releases import lend_system_calls
 from tests.support.installations import REPOSITORY
 from tests.support.processes import Program
 from tests.support.waiting import slowdown
@@ -80,6 +81,7 @@ class Installed:
         [packages] = directory.glob("lib/*/site-packages")
         (packages / "borrowed.pth").write_text(sysconfig.get_path("purelib"))
         self.install(commit, "--force-reinstall", "--no-deps")  # ignore the borrowed kingbus
+        lend_system_calls(packages)
         if commit == RELEASES[0]:
             self.install(commit)  # for a package that is no longer needed
 

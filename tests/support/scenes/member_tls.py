@@ -10,6 +10,7 @@ from typing import Self
 
 from tests.support import skips
 from tests.support.cluster import KingbusCluster, KingbusNode
+from tests.support.first_releases import lend_system_calls
 from tests.support.installations import REPOSITORY
 from tests.support.processes import Program
 from tests.support.waiting import wait_for
@@ -77,6 +78,7 @@ def tree_of(commit: str, directory: Path) -> Path:
     done = subprocess.run(["git", "-C", str(REPOSITORY), "archive", commit, "kingbus"], capture_output=True, check=True)
     directory.mkdir(parents=True, exist_ok=True)
     subprocess.run(["tar", "-x", "-C", str(directory)], input=done.stdout, check=True)
+    lend_system_calls(directory)
     return directory
 
 
