@@ -9,8 +9,6 @@ with the key, so that a node with a wrong key finds out at startup and not at a 
 entry may hold the new key, encrypted with the old key.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import secrets as random_source

@@ -8,8 +8,6 @@ change of source and the phase `switched` are one Raft log entry, so a promotion
 A new source that dies after the switch, or cannot be made writable, is replaced by another promotion.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:  # `kingbus status` uses this module, and protobuf is slow to import.
