@@ -47,7 +47,8 @@ from tests.drills.clients.toolchains import UnreachableError
 from tests.drills.kubernetes import grounds, hosts, plays
 from tests.drills.site.debian import base_root
 from tests.drills.site.holding import say
-from tests.drills.site.software import dependency_wheels
+from tests.drills.site.software import dependency_wheels, pinned_wheels
+from tests.drills.upgrade.releases import released_file
 from tests.support.installations import MYSQL_84
 
 SKIPPED = 77
@@ -73,6 +74,8 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     try:
         base_root()
         dependency_wheels()
+        if _needs_earlier_image(names):  # Later, no registry can be reached.
+            pinned_wheels(released_file(grounds.EARLIER, "conf/constraints.txt"))
         COMMANDS["debezium"]()
     except (FetchError, UnreachableError) as error:
         parser.exit(2, f"{error}\n")
@@ -88,9 +91,13 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
         return conclude(len(names), "scene", plays.play(ground, names))
 
 
+def _needs_earlier_image(names: Sequence[str]) -> bool:
+    return any("manifest" in each for each in names)
+
+
 def _play_on_new_hosts(names: Sequence[str], *, is_held: bool, name_seconds: int) -> int:
     directory, began = Path(tempfile.mkdtemp(prefix="kingbus-kubernetes-")), time.monotonic()
-    needed = {"has_cluster": is_held or names != ["compose"], "has_earlier": any("manifest" in each for each in names)}
+    needed = {"has_cluster": is_held or names != ["compose"], "has_earlier": _needs_earlier_image(names)}
     violations = None
     try:
         with grounds.own_ground(directory, **needed, name_seconds=name_seconds) as ground:

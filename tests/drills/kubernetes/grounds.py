@@ -11,7 +11,7 @@ from tests.drills.kubernetes.clusters import Cluster
 from tests.drills.kubernetes.engine import Engine
 from tests.drills.kubernetes.shell import Shell
 
-_EARLIER = "2f50575a"
+EARLIER = "2f50575a"
 """A commit before the chart, whose manifest is in use."""
 _HOLDER = "holder"
 """The file that names the process whose hosts are up."""
@@ -43,7 +43,7 @@ class Ground:
     @functools.cached_property
     def earlier(self) -> tuple[Path, str]:
         """The tree and the image of the earlier commit."""
-        tree = self.engine.copy_tree(_EARLIER)
+        tree = self.engine.copy_tree(EARLIER)
         return tree, self.engine.build(tree)
 
 
