@@ -6,7 +6,8 @@ import re
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 
 import pymysql
 import pytest
@@ -261,23 +262,43 @@ def test_interrupted_rollback_of_the_old_source_can_be_rerun(world: World, name:
     rebuilds(pair, old, refuses(pair, old, "committed a new transaction"))
 
 
-@thorough
-@pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
-def test_fencing_the_source_does_not_report_waiting_admin_commits_as_successful(world: World, name: str) -> None:
-    pair = Pair(world, name)
+@contextmanager
+def replaced_while_commits_wait(pair: Pair, *, is_admin: bool) -> Iterator[MySQLServer]:
+    """Yield the former source, which has thawed. Its applications go on trying to write there."""
     pair.check()
     old = pair.source
     with ExitStack() as stack:
         with pair.unacknowledged():
-            pair.stuck_writers(stack, is_admin=True)
+            pair.stuck_writers(stack, is_admin=is_admin)
             stack.callback(lambda: old in pair.replicas or old.kill9())  # or they never end
             os.kill(old.pid, signal.SIGSTOP)
         try:
             pair.replace()
         finally:
             os.kill(old.pid, signal.SIGCONT)
+        yield old
+
+
+@thorough
+@pytest.mark.parametrize("name", [MYSQL_9, MARIADB])
+def test_fencing_the_source_does_not_report_waiting_admin_commits_as_successful(world: World, name: str) -> None:
+    pair = Pair(world, name)
+    with replaced_while_commits_wait(pair, is_admin=True) as old:
         done = pair.run("fence", address(old))
         assert done.returncode == 0, done
         assert not pair.write(old)
         pair.rejoins(old, "--rewind")
+    pair.check()
+
+
+@thorough
+@pytest.mark.parametrize("name", [MYSQL_9, MYSQL_80, MYSQL_57])
+def test_fence_that_is_killed_while_semi_sync_is_off_confirms_no_commit(world: World, name: str) -> None:
+    """MySQL releases the killed sessions' commits only if the fence switches semi-sync off for a moment."""
+    pair = Pair(world, name)
+    with replaced_while_commits_wait(pair, is_admin=False) as old:
+        assert dies(pair, old, f"SET GLOBAL {pair.prefix}_enabled")
+        assert not pair.semi_sync(old)
+        assert not pair.write(old)
+        assert "undid the stranded transactions" in pair.rejoins(old, "--rewind")
     pair.check()
