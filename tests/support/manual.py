@@ -87,6 +87,7 @@ SECTIONS = {
     "import": ("importing.md", "Starting from binlog files"),
     "members": ("members.md", "Changing the members"),
     "upgrading": ("upgrading.md", "Upgrading"),
+    "newer-python": ("upgrading.md", "A newer Python"),
     "older-releases": ("upgrading.md", "From older releases"),
     "disaster": ("disasters.md", "Lost disks and lost majorities"),
     "security": ("security.md", "Securing a cluster"),

@@ -63,6 +63,7 @@ ELSEWHERE = {
     **dict.fromkeys(("dead-host", "lost-pods", "restore-in-pod"), "test_kubernetes_repairs.py"),
     "manifest-repairs": "the tests of `member add`, without pods",
     "setup": "scripts/drill site",
+    "newer-python": "scripts/drill site --year",
     "older-releases": "scripts/drill upgrade",
     **dict.fromkeys(
         ("replacing", "adding", "retiring", "new-secrets", "site-upgrade", "lost-folder"), "scripts/drill site --year"
