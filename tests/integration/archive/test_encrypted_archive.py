@@ -164,7 +164,10 @@ def test_members_that_cannot_encrypt_the_archive_are_reported_and_write_nothing(
     cluster = KingbusCluster(world.directory / "cluster", settings={"archive": clear})
     world.started.append(cluster)
     first, second, last = cluster.nodes
-    restart(last, Program(tree=tree_of(VERSION_0_2_0, world.directory / "released")))
+    released = Program(tree=tree_of(VERSION_0_2_0, world.directory / "released"))
+    # Newer founders could write a newer command before the old one has announced its version.
+    for node in cluster.nodes:
+        node.use(released)
     cluster.start()
     cluster.start_receiver(source)
     cluster.wait_for_gtids(source.gtid_executed(), source)
