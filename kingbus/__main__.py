@@ -44,7 +44,7 @@ def _use_single_malloc_arena() -> None:
 
 
 def main() -> None:
-    """Prepare warnings, signal handling and garbage collection, then run the subcommand given in `sys.argv`."""
+    """Prepare warnings, signal handling, garbage collection and TLS, then run the subcommand given in `sys.argv`."""
     # Filter for the whole process: `catch_warnings` around each use of a certificate would not be safe with threads.
     warnings.filterwarnings("ignore", _CERTIFICATE_WARNINGS, UserWarning)
     if sys.argv[1:2] in (["run"], ["join"]):
@@ -56,7 +56,9 @@ def main() -> None:
     else:
         gc.set_threshold(_CLI_GARBAGE_COLLECTION_THRESHOLD)
     from kingbus.cli.main import main as command
+    from kingbus.net.tls_failures import isolate_tls_failures
 
+    isolate_tls_failures()
     command()
 
 

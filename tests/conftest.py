@@ -11,12 +11,14 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 import kingbus
+from kingbus.net.tls_failures import isolate_tls_failures
 from tests.support import scheduling, skips
 from tests.support.installations import REPOSITORY
 from tests.support.processes import fork_kingbus
 
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"  # no test asks a real one; nodes inherit this
 os.environ["KINGBUS_LOGINS"] = "/nonexistent/logins.json"  # nobody's own login counts
+isolate_tls_failures()  # the tests' own clients need it too
 fork_kingbus()
 
 OBJECTS_PER_COLLECTION = 50_000

@@ -8,4 +8,5 @@
 | `resolver`, `lookups` | the last good address of each host name, for all outgoing connections |
 | `own_machine` | the network address behind a machine's own name, where that is a loopback address |
 | `open_files` | the process's limit of open files, and each port's share |
+| `tls_failures` | keeping the failure of one TLS connection from breaking another one |
 """
