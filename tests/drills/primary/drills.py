@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from typing import Any
 
 import pymysql
 
@@ -61,6 +62,8 @@ class Drill:
         self._like_new_replicas: set[Offset] = set()
         self._like_new_connectors: set[Offset] = set()
         """Green's offsets that a new reader of that kind may ask for too. docs/limits.md names them."""
+        self._in_shared_files: set[Offset] = set()
+        """The ends of green's early files whose names a former primary has used too. The relay may lack those files."""
         self._cluster = world.cluster()
         options = {"mode": "gtid" if self._has_gtids else "position", "start_from": "now" if life.starts_now else ""}
         self._cluster.start_receiver(provider.primary, port=provider.endpoint.port, **options)
@@ -197,6 +200,8 @@ class Drill:
                 }
             elif has_gtids and start.file not in listed:
                 self._like_new_replicas.add(start)
+        heads = {(each.file, each.had) for each in greens if each.position == 4}
+        self._in_shared_files |= {each for each in greens if each.file in listed and (each.file, each.had) not in heads}
 
     def _finish_switch(self, event: Event) -> None:
         """Play what follows once the relay has gone on at green. None of it may need advice."""
@@ -328,7 +333,10 @@ class Drill:
         replicas = replace(own, login={"user": LISTENER_USER, "password": LISTENER_PASSWORD}, is_replica=True)
         # The relay may take two dumps of one user for one connector's. So these have a new user, and come one by one.
         moved = replace(own, login=accounts.create_at_relay(self._cluster, name=f"moved{next(self._numbers)}"))
+        # If an event of the former primary begins there by chance, the reader gets that file, as docs/limits.md says.
+        alike = {each for each in self._in_shared_files if each.position in _list_positions(own.node, each.file)}
         given = [each for each in provider.offsets if (each.file, each.position) != self._whole_log]
+        given = [each for each in given if each not in alike]
         stored = reader.list_offsets() if isinstance(reader, Connector) else []
         # Before a node refuses an offset, it waits to see whether it is merely behind.
         with ThreadPoolExecutor(_DUMPS_AT_ONCE) as pool:
@@ -435,12 +443,21 @@ def _read_gtid_mode(door: Proxy) -> str:
 
 
 def _list_files(node: KingbusNode) -> list[str]:
+    return [row[0] for row in _query(node, "SHOW BINARY LOGS")]
+
+
+def _list_positions(node: KingbusNode, file: str) -> set[int]:
+    """Return the positions at which the events of the relay's file begin."""
+    return {row[1] for row in _query(node, "SHOW BINLOG EVENTS IN %s", file)}
+
+
+def _query(node: KingbusNode, statement: str, *arguments: str) -> Sequence[Any]:
     connection = pymysql.connect(
         host=node.host, port=node.listen_port, user=LISTENER_USER, password=LISTENER_PASSWORD, ssl_disabled=True
     )
     with connection, connection.cursor() as cursor:
-        cursor.execute("SHOW BINARY LOGS")
-        return [row[0] for row in cursor.fetchall()]
+        cursor.execute(statement, arguments)
+        return cursor.fetchall()
 
 
 def _is_done(reader: Reader, mark: int) -> bool:
