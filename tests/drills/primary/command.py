@@ -56,7 +56,8 @@ those. python-mysql-replication stores each position that it passes. The relay m
 reader only if another primary has taken over, and its error must then name the file at which the reader can go on.
 Position 4 of the relay's first file is not tried, because a new reader asks for the whole log by it. Nor are
 two kinds of green's offsets that look like a new reader's: with GTIDs a replica's position 4 of a file from before the
-switch, and a connector's position in the head of a file that is named like the relay's oldest.
+switch, and a connector's position in the head of a file that is named like the relay's oldest. The end of a file that
+green closed as a replica is left out if, by chance, an event begins there in a former primary's file of that name.
 
 After a violation, `operator.log` among the logs has all that the operator ran and read.
 """

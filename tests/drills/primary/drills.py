@@ -63,7 +63,7 @@ class Drill:
         self._like_new_connectors: set[Offset] = set()
         """Green's offsets that a new reader of that kind may ask for too. docs/limits.md names them."""
         self._in_shared_files: set[Offset] = set()
-        """The ends of green's early files whose names a former primary has used too. The relay may lack those files."""
+        """The ends of files that green closed as a replica, and whose names a former primary has used too."""
         self._cluster = world.cluster()
         options = {"mode": "gtid" if self._has_gtids else "position", "start_from": "now" if life.starts_now else ""}
         self._cluster.start_receiver(provider.primary, port=provider.endpoint.port, **options)
@@ -200,8 +200,7 @@ class Drill:
                 }
             elif has_gtids and start.file not in listed:
                 self._like_new_replicas.add(start)
-        heads = {(each.file, each.had) for each in greens if each.position == 4}
-        self._in_shared_files |= {each for each in greens if each.file in listed and (each.file, each.had) not in heads}
+            self._in_shared_files |= {each for each in greens if each.file in listed and each.file < start.file}
 
     def _finish_switch(self, event: Event) -> None:
         """Play what follows once the relay has gone on at green. None of it may need advice."""
