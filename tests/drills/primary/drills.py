@@ -446,7 +446,9 @@ def _list_files(node: KingbusNode) -> list[str]:
 
 
 def _list_positions(node: KingbusNode, file: str) -> set[int]:
-    """Return the positions at which the events of the relay's file begin."""
+    """Return the positions at which the events of the relay's file begin. An accepted gap may have purged the file."""
+    if file not in _list_files(node):
+        return set()
     return {row[1] for row in _query(node, "SHOW BINLOG EVENTS IN %s", file)}
 
 
