@@ -175,7 +175,9 @@ def test_members_that_cannot_encrypt_the_archive_are_reported_and_write_nothing(
         node.configure(archive=encrypted)
         restart(node, THIS_TREE)
     operator = Operator(first)
-    assert f"the version on {last.name} cannot encrypt" in operator.sees("archive-clear").text
+    # The second node is named too until it has announced its new version.
+    named = f"the version on {last.name} cannot encrypt"
+    wait_for(lambda: named in operator.sees("archive-clear").text, what="only the old member to be named")
     assert not (place / "keys").exists()
 
     restart(last, THIS_TREE)
