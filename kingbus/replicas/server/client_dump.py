@@ -35,9 +35,12 @@ from kingbus.replicas.wire.streams import ReplicaStreamWriter, Stream, get_unwra
 from kingbus.storage.errors import CorruptRecordError
 
 RECEIVE_BUFFER_BYTES = 64 * 1024
-DELIVERY_SECONDS = 2.0
+DELIVERY_SECONDS = 2.5
 """How long a connector gets to deliver its last rows before the error at a gap. At an error, Debezium drops the rows
 that it has queued, and by default it takes them from that queue twice a second.
+
+With the manual's keep-alive interval of one second, Debezium leaves a silent stream after two seconds at most, and gets
+the error when it returns. An error that arrives just as it leaves can make it hang, so the wait must be longer.
 """
 
 _log = get_logger("binlog_server")

@@ -1,6 +1,7 @@
 """The listener with real clients over loopback, and a small source in memory behind it."""
 
 import random
+import re
 import ssl
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -699,6 +700,14 @@ def test_only_a_connector_that_was_sent_something_gets_time_before_the_error_at_
         assert choose_error_time(replace(connector, **other), sent, gap) < 0
     assert choose_error_time(connector, DumpProgress(), gap) < 0
     assert choose_error_time(connector, sent, fatal_dump_error("gone")) < 0
+
+
+def test_the_error_at_a_gap_comes_after_debeziums_keep_alive_has_left_the_stream() -> None:
+    """Its second look finds the stream silent. Debezium can hang if the error arrives at that moment."""
+    manual = (Path(__file__).parents[3] / "docs/reference/connectors.md").read_text()
+    (interval_ms,) = re.findall(r"^connect\.keep\.alive\.interval\.ms=(\d+)$", manual, re.MULTILINE)
+    sent, gap = DumpProgress(last_send_time=0), gap_reached_error("b.000002:4")
+    assert choose_error_time(DumpRequest(kind="position", server_id=5), sent, gap) > 2 * int(interval_ms) / 1000
 
 
 async def test_client_disconnect_ends_its_dump_immediately() -> None:
