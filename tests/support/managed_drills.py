@@ -83,7 +83,9 @@ def note_unfit(answer: dict[str, Any]) -> None:
     # Nobody can know the site without an answer from a node, or before the relay has read from the source.
     is_silent = any(each["code"] == "node-silent" for each in answer.get("problems") or answer.get("findings", ()))
     is_unread = re.search(r'"last_binlog_file": (""|null)', json.dumps(answer)) and BINLOG_NAME not in str(answer)
-    if SERVERS and not (is_silent or is_unread):
+    # The status asks several questions, and the first file may arrive between two of them.
+    was_unread = (answer.get("source") or {}).get("last_binlog_file") == ""
+    if SERVERS and not (is_silent or is_unread or was_unread):
         UNFIT.update(list_unfit(answer))
 
 
