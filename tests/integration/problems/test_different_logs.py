@@ -95,6 +95,7 @@ def test_shorter_log_is_kept_apart_until_its_member_is_replaced(
     site.elect(after)
     site.order(30)
     odd.start()
+    wait_for(lambda: "n2, n3" in operator.sees("logs-differ").text, what="both other members to be compared")
     seen = operator.sees("logs-differ")
     assert f"the log of n1 has {site.gtids}" in seen.text
     assert f"the log of n2, n3 has {site.source.gtid_executed()}" in seen.text
