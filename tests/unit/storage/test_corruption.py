@@ -111,6 +111,18 @@ def test_verify_detects_any_flipped_bit_in_the_log(seed, place, bit):
     assert last.problem is not None
 
 
+def test_entry_whose_term_has_changed_on_disk_is_not_returned(logs):
+    """The term ends the record's header, and only the header's checksum covers it."""
+    store = logs.open(segment_bytes=8192, cache_bytes=0)
+    append(store, entry(1, b"first"), entry(2, b"second"))
+    append(store, entry(3, b"third"))
+    path = logs.segment_paths()[0]
+    logs.disk.flip_bit(path, logs.disk.names_now[path].data.index(b"second") - 8, 3)
+
+    with pytest.raises(CorruptRecordError):
+        store.entries(2, 3, NO_LIMIT)
+
+
 def test_corruption_after_the_last_fsync_marker_is_truncated_as_a_torn_write(logs):
     """Nothing says that the last write was finished, so it is cut off, and that is told."""
     store = logs.open(segment_bytes=8192)
