@@ -7,6 +7,7 @@ server id. `recognition` says who the replica is for the sake of its files.
 """
 
 import math
+import secrets
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
@@ -34,6 +35,13 @@ PROCESSLIST_INFO_CHARACTERS_MAX = 1024
 REMEMBERED_DISCONNECTS_MAX = 4096
 """The maximum number of disconnected replicas that are remembered until `pop_replica_disconnects` collects them, every
 few seconds. Without a limit, a client could fill the memory by reconnecting with ever new UUIDs.
+"""
+
+THREAD_IDS = range(1 << 30, 1 << 31)
+"""The ids of connections. Each listener counts from a random one of them whenever its node starts.
+
+Drivers send KILL over a new connection, which may reach another node, a restarted one, or the source. There the id must
+not be that of another session.
 """
 
 SLEEP, QUERY, CONNECT = "Sleep", "Query", "Connect"
@@ -209,12 +217,7 @@ class ConnectionRegistry:
     of replicas.
     """
 
-    def __init__(
-        self, properties: ServerProperties, *, clock: Callable[[], float] = time.time, first_thread_id: int = 0
-    ) -> None:
-        """Start with no client connections. Thread ids are assigned from `first_thread_id` + 1 on, so that the
-        listeners of different replication channels can use separate id ranges.
-        """
+    def __init__(self, properties: ServerProperties, *, clock: Callable[[], float] = time.time) -> None:
         self._properties = properties
         self._clock = clock
         self._started_at = clock()
@@ -222,7 +225,7 @@ class ConnectionRegistry:
         # The recently disconnected replicas by name, each with the time of the disconnect, kept until
         # `pop_replica_disconnects` collects them.
         self._left: dict[str, tuple[float, ReplicaDisconnect]] = {}
-        self._last_thread_id = first_thread_id
+        self._last_thread_id = secrets.choice(THREAD_IDS)
         self._last_dump_id = 0
         self._empty = trio.Event()
         self._empty.set()
@@ -235,9 +238,10 @@ class ConnectionRegistry:
 
     def add(self, host: str, port: int) -> Connection:
         """Register a new connection under an unused thread id, and return the connection."""
-        self._last_thread_id = self._last_thread_id % 0xFFFFFFFF + 1
-        while self._last_thread_id in self._connections:
-            self._last_thread_id = self._last_thread_id % 0xFFFFFFFF + 1
+        while True:
+            self._last_thread_id = THREAD_IDS[(self._last_thread_id + 1) % len(THREAD_IDS)]
+            if self._last_thread_id not in self._connections:
+                break
         now = self._clock()
         connection = Connection(
             thread_id=self._last_thread_id, host=host, port=port, connected_at=now, command_started_at=now
@@ -246,10 +250,6 @@ class ConnectionRegistry:
         if self._empty.is_set():
             self._empty = trio.Event()
         return connection
-
-    def skip_thread_ids(self, count: int) -> None:
-        """Skip the next `count` MySQL thread ids, so that no new client connection is assigned one of them."""
-        self._last_thread_id += count
 
     def adopt_connection(self, connection: Connection) -> bool:
         """Register a client connection that was accepted by another replication channel's listener and now belongs to

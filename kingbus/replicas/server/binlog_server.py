@@ -6,7 +6,6 @@ The module `client` answers the commands. This module must not depend on Raft or
 it receives the binlog, and to copy responses while its queries are forwarded to the source.
 """
 
-import secrets
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
@@ -41,11 +40,6 @@ from kingbus.retention.departures import ReplicaDisconnect
 from kingbus.security.revocations import RevokedClientCertificates
 from kingbus.sql.queries import ServerProperties
 
-THREAD_ID_BITS_PER_CHANNEL = 26
-"""Each replication channel has its own range of MySQL thread ids with this many bits, because a connection keeps its id
-when the login moves it to the user's channel. If the id is in use there anyway, that login is refused.
-"""
-
 CONNECTIONS_MAX = REPLICA_CONNECTIONS_MAX
 """The maximum number of simultaneous MySQL client connections. The process's limit on open files may lower it."""
 
@@ -58,19 +52,7 @@ PARALLEL_PASSWORD_CHECKS_MAX = 2
 core, so more would only use memory.
 """
 
-_HIGH_THREAD_ID_OFFSET = 1 << 30
-
 _log = get_logger("binlog_server")
-
-
-def first_thread_id_of_channel(channel: int) -> int:
-    """Return the start of the range of MySQL thread ids for the replication channel with this number.
-
-    Only the default channel (0) needs an exclusive range, because its connections may move to other channels at login.
-    Other channels may share a range.
-    """
-    ranges = 1 << (32 - THREAD_ID_BITS_PER_CHANNEL)
-    return (1 + (channel - 1) % (ranges - 1) if channel else 0) << THREAD_ID_BITS_PER_CHANNEL
 
 
 class ChannelConnectionLimiters:
@@ -175,9 +157,7 @@ class BinlogServer:
         """The revoked client TLS certificates, with which logins are refused."""
         self.failed_logins = FailedLoginThrottle()
         self.replica_attach_attempts = ReplicaConnectionAttempts()
-        self.connections = ConnectionRegistry(
-            properties, clock=clock, first_thread_id=first_thread_id_of_channel(channel)
-        )
+        self.connections = ConnectionRegistry(properties, clock=clock)
         self.semi_sync = metrics.SemiSyncMetrics(properties.channel_name)
         self.password_limiter = trio.CapacityLimiter(PARALLEL_PASSWORD_CHECKS_MAX)
         self._nursery: trio.Nursery | None = None
@@ -298,16 +278,7 @@ class BinlogServer:
         longer replicate. `session_rights` describes the effect on other sessions.
         """
         self.users.replace(users)
-        before, self.forwards_queries_to_source = (
-            self.forwards_queries_to_source,
-            any(user.query_forwarding_account for user in users),
-        )
-        if self.forwards_queries_to_source and not before:
-            # Once queries are forwarded to the source, give out thread ids from a random, high range. Drivers send KILL
-            # over a new connection, which may reach another node or be forwarded to the source, and there the id must
-            # not match an unrelated session.
-            skipped = _HIGH_THREAD_ID_OFFSET + secrets.randbits(THREAD_ID_BITS_PER_CHANNEL - 2)
-            self.connections.skip_thread_ids(skipped)
+        self.forwards_queries_to_source = any(user.query_forwarding_account for user in users)
         self._end_unauthorized_dumps()
 
     def set_revoked_certificates(self, revoked: RevokedClientCertificates) -> None:

@@ -33,7 +33,7 @@ from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.net.sockets import AddressInUseError, ListenError
 from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.replicas.dump.request import STATE_ALL_SENT, DumpProgress, DumpRefusedError, DumpRequest
-from kingbus.replicas.server.binlog_server import THREAD_ID_BITS_PER_CHANNEL, BinlogServer, first_thread_id_of_channel
+from kingbus.replicas.server.binlog_server import BinlogServer
 from kingbus.replicas.server.client_dump import DELIVERY_SECONDS, choose_error_time
 from kingbus.replicas.server.client_wire import default_auth_plugin_for, format_handshake_version
 from kingbus.replicas.wire import streams
@@ -1030,11 +1030,15 @@ async def test_a_password_change_affects_only_new_logins() -> None:
             assert await late.login("repl", "other") == OK
 
 
-@pytest.mark.parametrize("channel", [1, 63, 64, 1000])
-def test_thread_ids_of_named_channels_fit_32_bits_and_do_not_collide_with_the_default(channel: int) -> None:
-    """They fit 32 bits, and are not those of connections that the default channel hands over."""
-    first = first_thread_id_of_channel(channel)
-    assert first_thread_id_of_channel(1) <= first < first + (1 << THREAD_ID_BITS_PER_CHANNEL) <= 1 << 32
+async def test_kill_with_an_id_from_another_listener_ends_nobody() -> None:
+    """go-mysql kills its former connection whenever it reconnects, also at another node or a restarted one."""
+    async with serving() as former, await replica(former) as lost:
+        kill = f"KILL {lost.thread_id}"
+    async with serving() as server, await replica(server) as other, await replica(server) as moved:
+        await begin_dump(other)
+        assert (await moved.execute(kill))[:3] == b"\xff\x46\x04"
+        assert [each.thread_id for each in server.connections] == [other.thread_id, moved.thread_id]
+        assert 1 << 30 <= other.thread_id < 1 << 31
 
 
 async def test_starting_the_listener_fails_if_the_server_task_is_not_running(autojump_clock: object) -> None:
