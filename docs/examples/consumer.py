@@ -54,8 +54,10 @@ def printable(value: Any) -> Any:
 
 def consume(settings: dict[str, Any], server_id: int, checkpoint: Path) -> None:
     """Read until the connection ends. A transaction that is cut short is not printed."""
-    # Without a position the library starts at the end of the log.
-    file, position = json.loads(checkpoint.read_text()) if checkpoint.exists() else (None, None)
+    try:
+        file, position = json.loads(checkpoint.read_text())
+    except FileNotFoundError:  # Any other error must not pass for a first start.
+        file, position = None, None  # The library then starts at the end of the log.
     stream = BinLogStreamReader(
         connection_settings=settings,
         server_id=server_id,

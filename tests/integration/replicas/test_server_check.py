@@ -1,9 +1,12 @@
 """`kingbus server check` and the example consumer, which both read with pymysqlreplication."""
 
+import errno
 import json
 import os
 import signal
+import subprocess
 import sys
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -115,3 +118,17 @@ def test_example_binlog_consumer_resumes_on_another_node_after_a_crash(world: Wo
         assert printed() == written
     finally:
         processes.kill(consumer)
+
+
+def test_example_binlog_consumer_stops_at_a_checkpoint_that_it_cannot_read(tmp_path: Path) -> None:
+    checkpoint = tmp_path / "checkpoint"
+    checkpoint.symlink_to(checkpoint)
+    words = [sys.executable, processes.REPOSITORY / "docs/examples/consumer.py", LISTENER_USER, "77", checkpoint]
+    ended = subprocess.run(
+        [*words, f"127.0.0.1:{processes.free_port()}"],
+        env={**os.environ, "KINGBUS_SERVER_PASSWORD": LISTENER_PASSWORD},
+        capture_output=True,
+        text=True,
+        timeout=60,
+    )
+    assert ended.returncode == 1 and f"{os.strerror(errno.ELOOP)}: '{checkpoint}'" in ended.stderr
