@@ -181,6 +181,20 @@ class EventTooLargeError(SourceStreamError):
     fatal = True
 
 
+class FragmentedRowsError(SourceStreamError):
+    """The source has cut a row event into fragments, which the relay does not read."""
+
+    fatal = True
+    hint = (
+        "At the source, give binlog_row_event_fragment_threshold its default, and run FLUSH BINARY LOGS and PURGE "
+        "BINARY LOGS TO the file after that one. Readers then lack the rest of the file, and must be renewed. Go on "
+        "with: kingbus source start"
+    )
+
+    def __init__(self, place: str) -> None:
+        super().__init__(f"kingbus cannot relay the fragments of a row event (MariaDB's PARTIAL_ROW_DATA) {place}")
+
+
 class InconsistentTransactionError(SourceStreamError):
     """The source's binlog events do not form valid transactions; for example, a transaction starts inside another
     transaction, or a GTID is repeated. The error is fatal, because a retry would receive the same events.

@@ -100,6 +100,11 @@ HEARTBEAT_TYPES: Final = frozenset((EventType.HEARTBEAT, EventType.HEARTBEAT_V2)
 """The types of heartbeat events. A source sends heartbeats to idle replicas, but never writes them to a binlog file."""
 
 
+PARTIAL_ROW_DATA: Final = 172
+"""The type of the fragments into which MariaDB 12.3 cuts a very large row event. The relay stores none: its searches,
+filters and undos would not see the rows.
+"""
+
 MARIADB_EVENT_TYPE_COUNT_MIN: Final = EventType.GTID_LIST
 """A FORMAT_DESCRIPTION with at least this many event types was written by MariaDB."""
 

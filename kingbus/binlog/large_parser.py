@@ -6,8 +6,8 @@ import numpy as np
 
 from kingbus.binlog.batch_cutter import EventBatchAssembler
 from kingbus.binlog.boundary import EVENT_CLASS_BY_TYPE_CODE, EventBoundaryRole, classify_query_boundary_role
-from kingbus.binlog.errors import ChecksumMismatchError, EventTooLargeError, MalformedStreamError
-from kingbus.binlog.event_types import EventType, event_type_name
+from kingbus.binlog.errors import ChecksumMismatchError, EventTooLargeError, FragmentedRowsError, MalformedStreamError
+from kingbus.binlog.event_types import PARTIAL_ROW_DATA, EventType, event_type_name
 from kingbus.binlog.events import read_query_text
 from kingbus.binlog.header import EventHeader
 from kingbus.binlog.large_event import MultiPacketEventProgress
@@ -42,6 +42,8 @@ class MultiPacketEventParser:
                 f"a {event_type_name(header.type)} event of {header.size} bytes is too large for the relay to read, "
                 f"{state.describe_position()}"
             )
+        if header.type == PARTIAL_ROW_DATA and state.is_mariadb and state.cursor >= state.held_end:
+            raise FragmentedRowsError(state.describe_position())
         if header.size < len(event):
             raise MalformedStreamError(
                 f"an event of {len(event)} bytes or more has the size {header.size} in its header, "

@@ -13,8 +13,8 @@ from kingbus.binlog.batch import GtidRange
 from kingbus.binlog.batch_cutter import EventBatchAssembler
 from kingbus.binlog.boundary import EVENT_CLASS_BY_TYPE_CODE, EventBoundaryRole, IndexArray
 from kingbus.binlog.checksum import all_events_have_valid_crc, has_valid_crc
-from kingbus.binlog.errors import ChecksumMismatchError, MalformedStreamError, SourceStreamError
-from kingbus.binlog.event_types import EventType, event_type_name
+from kingbus.binlog.errors import ChecksumMismatchError, FragmentedRowsError, MalformedStreamError, SourceStreamError
+from kingbus.binlog.event_types import PARTIAL_ROW_DATA, EventType, event_type_name
 from kingbus.binlog.file_tracker import SourceFileTracker
 from kingbus.binlog.packet_layout import (
     PACKET_EVENT_OFFSET,
@@ -71,10 +71,11 @@ class BulkEventParser:
             wrong = self._find_wrong_position(offsets, sizes, ends)
         if wrong is None and state.verify_checksums and state.reader.crc_bytes:
             wrong = self._find_wrong_checksum(offsets, stops, ends)
+        if wrong is None and state.is_mariadb:
+            wrong = self._find_fragment(offsets, ends)
         if wrong is not None:
             at, error = wrong
-            # Store the events that precede the event with the wrong position or checksum. The next call raises the
-            # error.
+            # Store the events that precede the wrong one. The next call raises the error.
             if at:
                 return self._parse_until_invalid_event(offsets[:at], stops[:at])
             raise error
@@ -148,6 +149,13 @@ class BulkEventParser:
             f"the checksum of the {event_type_name(type_)} event that ends at position {ends[at]} of {state.file} is "
             "wrong"
         )
+
+    def _find_fragment(self, offsets: IndexArray, ends: IndexArray) -> tuple[int, SourceStreamError] | None:
+        """Return the index and error of the first fragment of a row event that the relay has not stored, or None."""
+        state = self._state
+        types = state.buffer.bytes8[offsets + PACKET_EVENT_TYPE_OFFSET]
+        found = np.flatnonzero((types == PARTIAL_ROW_DATA) & (ends > state.held_end))
+        return (int(found[0]), FragmentedRowsError(state.describe_position())) if len(found) else None
 
     def _skip_stored_events(self, offsets: IndexArray, stops: IndexArray, sizes: IndexArray, ends: IndexArray) -> int:
         """Check and discard the events that the relay has already stored, and return how many there were."""

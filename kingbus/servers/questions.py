@@ -112,6 +112,7 @@ _SETTING_VARIABLES: Final = (
     *_SEMI_SYNC_ENABLED_VARIABLES,
 )
 _GROUP_NAME_VARIABLE: Final = "group_replication_group_name"
+_ENGINE_VARIABLE: Final = "binlog_storage_engine"
 _PLACE_VARIABLES: Final = ("datadir", "hostname", "port")
 
 _COMMON_FACTS: Final = (
@@ -233,7 +234,9 @@ class SourceQueries(ServerQueries):
         if gtid_mode.upper() == "ON" and not is_mariadb:
             executed, purged, owned = self.gtid_sets()
         of_relay = _WAIVED_VARIABLE, _BY_POSITION_VARIABLE
-        shown = self._read_global_variables((*_SETTING_VARIABLES, *_PLACE_VARIABLES, _GROUP_NAME_VARIABLE, *of_relay))
+        shown = self._read_global_variables(
+            (*_SETTING_VARIABLES, *_PLACE_VARIABLES, _GROUP_NAME_VARIABLE, _ENGINE_VARIABLE, *of_relay)
+        )
         settings = self._complete_settings(shown)
         # SHOW VARIABLES cuts long values.
         waived, by_position = (
@@ -246,6 +249,7 @@ class SourceQueries(ServerQueries):
             server_uuid=server_uuid,
             gtid_mode=gtid_mode,
             has_binlog=has_binlog,
+            binlog_engine=shown.get(_ENGINE_VARIABLE, ""),
             gtid_executed=executed,
             gtid_purged=purged,
             gtid_owned=owned,
@@ -654,7 +658,7 @@ class SourceQueries(ServerQueries):
             )
             info = replace(info, server_uuid=uuid, is_galera=True, galera_membership_problem=problem)
         applied = self._query_single_value("SELECT @@GLOBAL.GTID_SLAVE_POS", unknown="")
-        if info.has_binlog:
+        if info.has_binlog and not info.binlog_engine:
             executed, purged, position = self._read_mariadb_gtid_sets()
             info = replace(info, gtid_executed=executed, gtid_purged=purged, position=position)
         return replace(info, applied=MariadbGtidPosition.parse(applied))

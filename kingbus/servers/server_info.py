@@ -119,6 +119,8 @@ class SourceInfo:
     """For MariaDB, the most recently logged GTID of each replication domain, which need not have the highest sequence
     number.
     """
+    binlog_engine: str = ""
+    """MariaDB's `binlog_storage_engine`, or "" if the binary log is in ordinary files."""
     is_galera: bool = False
     """Whether the source is a MariaDB Galera node. All nodes of such a cluster write under one server id."""
     galera_membership_problem: str = ""

@@ -12,6 +12,7 @@ from kingbus.binlog.errors import (
     DuplicateReplicaIdError,
     FatalSourceErrorPacket,
     FirstEventsReceivedError,
+    FragmentedRowsError,
     GtidSequenceOutOfOrderError,
     InconsistentTransactionError,
     MalformedEventError,
@@ -20,7 +21,7 @@ from kingbus.binlog.errors import (
     SourceLostStoredEventsError,
     exception_for_err_packet,
 )
-from kingbus.binlog.event_types import EventType
+from kingbus.binlog.event_types import PARTIAL_ROW_DATA, EventType
 from kingbus.binlog.events import read_query_text
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid
 from kingbus.binlog.ingest import BinlogStreamParser, ResumePoint
@@ -272,6 +273,19 @@ def test_binlog_of_another_server_with_the_same_file_name_is_never_appended(leng
                 stream.take(idle=True)
     assert padded(40, 404, 400).position == held.position, "one of them ends exactly at the stored end"
     assert ingest(point, padded(40, 900, 400).sent_to(point.executed))
+
+
+@pytest.mark.parametrize("length_max", [0xFFFFFF, 300])
+def test_the_relay_stops_before_a_transaction_whose_rows_are_cut_into_fragments(length_max):
+    file = padded(40)
+    end = file.position
+    file.group(0, 1, 2, [(PARTIAL_ROW_DATA, bytes(900)), (PARTIAL_ROW_DATA, bytes(20)), XID])
+    stream = BinlogStreamParser(fresh(), packet_length_max=length_max)
+    stream.receive(b"".join(packets_of(file.sent_from(4), length_max=length_max)))
+    assert applied(stream.take(idle=True)).visible.position == end
+    with pytest.raises(FragmentedRowsError, match="PARTIAL_ROW_DATA") as raised:
+        stream.take(idle=True)
+    assert raised.value.fatal
 
 
 def test_binlog_of_another_server_with_the_same_file_name_is_detected():

@@ -181,6 +181,7 @@ def test_unsupported_source_settings_are_refused_with_a_reason(changed, words):
         ({}, ""),
         ({"version": "10.11.19-MariaDB-log"}, "mariadb server (10.11.19-MariaDB-log), and a mysql"),
         ({"has_binlog": False}, "no binary log"),
+        ({"binlog_engine": "innodb"}, "binlog_storage_engine=innodb"),
         ({"gtid_mode": "ON_PERMISSIVE"}, "gtid_mode=ON_PERMISSIVE"),
         ({"server_uuid": OTHER.upper()}, "own server uuid"),
         ({"server_uuid": ""}, "no server uuid"),

@@ -106,6 +106,7 @@ def test_a_setting_that_the_receiver_would_refuse_is_an_error() -> None:
     assert "must be ON" in no_gtids.problem and "OFF_PERMISSIVE" in no_gtids.hint
     assert checks(gtid_mode="OFF", mode="position")["gtid_mode"].verdict == "ok"
     assert checks(has_binlog=False)["log_bin"].verdict == "error"
+    assert "binlog_storage_engine" in checks(binlog_engine="innodb")["log_bin"].problem
     assert checks(flavor="mariadb")["version"].verdict == "error"
     for changed, own_id in (({}, 11), ({"server_id": 0}, 5)):
         found = checks(own_id=own_id, **changed)["server_id"]

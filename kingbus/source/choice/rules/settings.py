@@ -22,6 +22,9 @@ def iter_settings_blocking_replication(known: RelaySourceState, info: SourceInfo
         yield "version", f"{text}, and a {flavor} source is configured"
     if not info.has_binlog:
         yield "log_bin", "the source writes no binary log; start it with log_bin"
+    elif info.binlog_engine:
+        text = f"the source has binlog_storage_engine={info.binlog_engine}, whose log has no positions for readers"
+        yield "log_bin", f"{text} to resume at; restart it without that option"
     if known.config.mode not in {AUTO_MODE, FILE_POSITION_MODE} and info.gtid_mode.upper() != "ON":
         text = f"the source has gtid_mode={info.gtid_mode or 'OFF'}; it must be ON"
         if known.is_empty or (known.source is not None and known.source.mode == FILE_POSITION_MODE):
