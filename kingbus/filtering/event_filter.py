@@ -346,7 +346,7 @@ class EventFilter:
             self._handle_boundary_query(query, text, end, frame)
             return
         verdict = self._decide_statement_action(query, text)
-        if verdict.assumes_table_has_no_trigger and not self._has_asked:
+        if verdict.depends_on_history and not self._has_asked:
             self._has_asked = True
             raise TriggerHistoryNeededError
         if verdict.action is FilterAction.REFUSE:
@@ -362,7 +362,7 @@ class EventFilter:
             raise UnfilterableTransactionError("the transaction has LOAD DATA in statement format")
         if self._held_bytes > BUFFERED_STATEMENT_BYTES_MAX:
             raise UnfilterableTransactionError("the transaction has a statement with more than 16 MiB of variables")
-        if verdict.action is FilterAction.REPLACE and query.has_nonzero_error_code:
+        if verdict.action is FilterAction.REPLACE and query.has_nonzero_error_code and not self._out.is_for_connector:
             raise UnfilterableTransactionError(
                 "the transaction has a statement that failed in part, and names tables outside the filter"
             )
@@ -383,7 +383,9 @@ class EventFilter:
     def _decide_statement_action(self, query: QueryEvent, text: bytes) -> FilterDecision:
         if renamed := self._savepoints.rewrite_savepoint_statement(text, query.sql_mode):
             return FilterDecision(FilterAction.REPLACE, text=renamed, database="")
-        return self.statements.decide_on_query_event(query, text, self._out.server_version)
+        return self.statements.decide_on_query_event(
+            query, text, self._out.server_version, is_for_connector=self._out.is_for_connector
+        )
 
     def _emit_empty_transaction(self, event: BytesLike, end: int) -> None:
         """Output an empty transaction in place of a filtered-out statement, such as DDL, that had its own GTID. The

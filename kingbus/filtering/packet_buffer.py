@@ -116,6 +116,8 @@ class FilteredPacketBuffer:
         """Whether the client is a MySQL replica. Such a replica needs a transaction whose changes were all filtered out
         to end with a COMMIT query instead of an XID event.
         """
+        self.is_for_connector = False
+        """Whether the client only reports changes, and runs no statement on tables of its own."""
         self.unpacks = False
         """Whether MariaDB's compressed events are sent unpacked. A replica gets them as they are."""
         self.start = 0

@@ -4,6 +4,9 @@ tables (`--tables`).
 A statement is sent if it concerns only allowed tables, and dropped if it cannot have changed any allowed table. A
 statement about both allowed and other tables is rewritten to the allowed part if possible. Any other statement,
 including an unknown kind, stops the stream with an error. The caller handles BEGIN, COMMIT, XA and savepoints.
+
+A replica runs the statements on tables of its own, so it is also stopped where a foreign key or a sequence would make
+those differ from the source's. A connector has no tables, and gets such a statement without the hidden names.
 """
 
 import hashlib
@@ -29,9 +32,10 @@ from kingbus.statements.side_effects import ViewAndTriggerTracker
 from kingbus.statements.statement import CHANGE_KIND_DDL, parse_statement_from_tokens
 from kingbus.statements.table_definitions import (
     ForeignKeyClause,
+    TableDdlBody,
     only_recreates_foreign_keys,
     parse_table_ddl_body,
-    remove_foreign_keys_from_text,
+    rewrite_table_ddl,
 )
 from kingbus.texts import escape_and_truncate
 
@@ -86,6 +90,8 @@ class FilterDecision:
     """Whether the statement is dropped only on the assumption that its table has no trigger, since no CREATE TRIGGER
     for the table was seen in the binlog.
     """
+    depends_on_history: bool = field(default=False, compare=False)
+    """Whether statements from before the first one that the filter has seen could change the decision."""
 
 
 class _UnskippableStatementError(UnfilterableStatementError):
@@ -117,7 +123,9 @@ class StatementFilter:
         self._patterns = patterns
         self.side_effects = ViewAndTriggerTracker()
 
-    def decide_on_query_event(self, query: QueryEvent, text: bytes, server_version: str) -> FilterDecision:
+    def decide_on_query_event(
+        self, query: QueryEvent, text: bytes, server_version: str, *, is_for_connector: bool = False
+    ) -> FilterDecision:
         """Decide whether the table filter keeps, drops, rewrites or refuses the SQL statement `text` of the QUERY event
         `query`.
         """
@@ -130,6 +138,7 @@ class StatementFilter:
             was_not_run=query.was_logged_without_executing(server_version),
             opened=query.accessed_databases,
             side_effects=self.side_effects,
+            is_for_connector=is_for_connector,
         )
 
 
@@ -143,6 +152,7 @@ def decide_on_statement(
     was_not_run: bool = False,
     opened: Sequence[str] = (),
     side_effects: ViewAndTriggerTracker | None = None,
+    is_for_connector: bool = False,
 ) -> FilterDecision:
     """Decide whether a user who may see only the tables in `patterns` gets the logged SQL statement `text` unchanged,
     rewritten or not at all, or whether the statement is refused.
@@ -153,7 +163,9 @@ def decide_on_statement(
     side_effects = side_effects or ViewAndTriggerTracker()
     try:
         judges = [
-            _StatementFilterDecider(StatementTokenCursor(text, database, dialect), patterns, side_effects)
+            _StatementFilterDecider(
+                StatementTokenCursor(text, database, dialect), patterns, side_effects, is_for_connector
+            )
             for dialect in possible_dialects_for_event(text, sql_mode, charset)
         ]
         side_effects.track_statement(judges[0].statement)
@@ -214,8 +226,13 @@ class _StatementFilterDecider:
     """
 
     def __init__(
-        self, reader: StatementTokenCursor, patterns: TablePatterns, side_effects: ViewAndTriggerTracker
+        self,
+        reader: StatementTokenCursor,
+        patterns: TablePatterns,
+        side_effects: ViewAndTriggerTracker,
+        is_for_connector: bool,
     ) -> None:
+        self._is_for_connector = is_for_connector
         self._side_effects = side_effects
         self._reader = reader
         self._patterns = patterns
@@ -280,7 +297,7 @@ class _StatementFilterDecider:
             named = {each.schema.casefold() for each in (*statement.tables, *reach.tables_read)}
             reads_view = any(known.is_tracked_view(each.schema, each.name) for each in reach.tables_read)
             if not (reach.possible_stored_functions or reads_view) and shared <= named:
-                return replace(_DROP_DECISION, assumes_table_has_no_trigger=True)
+                return replace(_DROP_DECISION, assumes_table_has_no_trigger=True, depends_on_history=True)
         raise UnfilterableStatementError(_STATEMENT_FORMAT_REASON)
 
     def _has_allowed_tables_in(self, db: str) -> bool:
@@ -366,7 +383,7 @@ class _StatementFilterDecider:
             return replace(gone, hidden_rename_names=others)
         # Refuse a RENAME that moves some allowed table outside the filter while it keeps others. Foreign keys follow
         # the renamed table, and the replica would miss the changes that they cascade.
-        if away:
+        if away and not self._is_for_connector:
             refusal = _build_refuse_decision(
                 _depends_on_unlisted_table_error(next(iter(away.values())), "becomes a table", self._patterns)
             )
@@ -394,38 +411,46 @@ class _StatementFilterDecider:
             return self._filter_rename_table(b"RENAME TABLE", statement.table_renames)
         if not is_own:
             return _DROP_DECISION
-        if not all(map(self._is_allowed_table, found.required_objects)):
+        hidden = [name for name in found.required_objects if not self._is_allowed_table(name)]
+        if hidden and (found.is_like_other_table or not self._is_for_connector):
             raise _unlisted_table_involved_error(table, "has a definition that depends on a table")
-        return self._remove_hidden_foreign_keys(table, found.foreign_keys, found.start_token_index)
+        outward = [key for key in found.foreign_keys if not self._is_allowed_table(key.referenced_table)]
+        if outward and not self._is_for_connector:
+            return self._remove_hidden_foreign_keys(table, found, outward)
+        return self._rewrite_definition(found, outward, hidden) if outward or hidden else _KEEP_DECISION
+
+    def _rewrite_definition(
+        self, found: TableDdlBody, keys: Sequence[ForeignKeyClause], sequences: Sequence[ParsedTableName] = ()
+    ) -> FilterDecision:
+        """Remove `keys` from a CREATE or ALTER TABLE, and hide the names of `sequences`."""
+        names = {each: _anonymize_name(f"{each.schema_name}.{each.table}") for each in sequences}
+        text = rewrite_table_ddl(self._reader, found.start_token_index, without=keys, renamed=names)
+        return replace(_build_replace_decision(text) if text else _DROP_DECISION, removes_foreign_keys=bool(keys))
 
     def _remove_hidden_foreign_keys(
-        self, table: ParsedTableName, keys: list[ForeignKeyClause], body: int
+        self, table: ParsedTableName, found: TableDdlBody, outward: Sequence[ForeignKeyClause]
     ) -> FilterDecision:
-        """Decide about a fully parsed CREATE or ALTER TABLE that may define foreign keys.
+        """Decide what a replica gets of a CREATE or ALTER TABLE whose keys `outward` refer to hidden tables.
 
-        Foreign keys that reference tables outside the filter are removed from the statement. The statement is refused
-        if such a key cascades or has an automatically numbered name.
+        These keys are removed. The statement is refused if one cascades or has an automatically numbered name.
         """
-        outward = [key for key in keys if not self._is_allowed_table(key.referenced_table)]
         parents = [key.referenced_table for key in outward]
-        # Refuse a cascading foreign key to a table outside the user's `--tables` list. Cascaded changes are not written
-        # to the binlog, so the filtered replica would miss them.
+        # Cascaded changes are not written to the binlog, so the replica would miss them.
         if any(key.has_cascading_action for key in outward):
             error = _depends_on_unlisted_table_error(table, "gets a cascading foreign key to a table", self._patterns)
             return _build_refuse_decision(error, parents)
-        if not outward:
-            return _KEEP_DECISION
-        # The temporary table of gh-ost or pt-online-schema-change needs special treatment. Its foreign keys to hidden
-        # tables merely repeat keys that were already removed for the replica.
         is_copy = is_schema_change_copy(table.table)
-        if not is_copy and only_recreates_foreign_keys(self._reader, outward, body):
+        # pt-online-schema-change points the keys at the table that it has just swapped in. The replica lacks the keys
+        # that this drops. At any other time they may have had a listed parent, and then it must drop them too.
+        may_follow_swap = not is_copy and only_recreates_foreign_keys(self._reader, outward, found.start_token_index)
+        if may_follow_swap and all(
+            self._side_effects.is_being_swapped(each.schema_name, each.table) for each in parents
+        ):
             return replace(_DROP_DECISION, removes_foreign_keys=True)
-        is_copied = is_copy and self.statement.verb == "CREATE" and all(key.name for key in keys)
+        # The copy of an online schema change merely repeats keys that were already removed for the replica.
+        is_copied = is_copy and self.statement.verb == "CREATE" and all(key.name for key in found.foreign_keys)
         if not is_copied and any(key.has_generated_name for key in outward):
-            # Refuse to remove an unnamed foreign key. The replica would generate different `_ibfk_N` names for later
-            # keys, so a later DROP FOREIGN KEY could drop the wrong key.
-            return _build_refuse_decision(
-                _unlisted_table_involved_error(table, "gets an unnamed foreign key to a table"), parents
-            )
-        text = remove_foreign_keys_from_text(self._reader, outward, body)
-        return replace(_build_replace_decision(text) if text else _DROP_DECISION, removes_foreign_keys=True)
+            # The replica would generate other `_ibfk_N` names for later keys, and could then drop the wrong one.
+            error = _unlisted_table_involved_error(table, "gets an unnamed foreign key to a table")
+            return replace(_build_refuse_decision(error, parents), depends_on_history=may_follow_swap)
+        return replace(self._rewrite_definition(found, outward), depends_on_history=may_follow_swap)

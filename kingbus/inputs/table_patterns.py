@@ -384,6 +384,11 @@ def is_schema_change_copy(table: str) -> bool:
     return bool(_original_table_names(table))
 
 
+def is_swapped_out_name(name: str, table: str) -> bool:
+    """Return whether pt-online-schema-change may give `table` this name when it swaps the altered copy in."""
+    return name.endswith("_old") and table in _original_table_names(name)
+
+
 def _wrong_case_message(pattern: TablePattern, db: str, table: str) -> str:
     seen = f"{db}.*" if pattern.table == ANY_NAME_PATTERN else f"{db}.{table}"
     return (

@@ -1,9 +1,10 @@
 """Tracks the views and triggers that DDL in the binlog creates, because a statement that uses them can change tables
-that it does not name.
+that it does not name. It also tracks the swaps of pt-online-schema-change, whose triggers last until it has finished.
 """
 
 from typing import Final
 
+from kingbus.inputs.table_patterns import is_swapped_out_name
 from kingbus.statements.reader import ParsedTableName
 from kingbus.statements.statement import ALL_TABLES, ParsedBinlogStatement
 
@@ -34,6 +35,8 @@ class ViewAndTriggerTracker:
         name), in their original spelling.
         """
         self._count = 0
+        self._swapped: dict[tuple[str, str], str] = {}
+        """Maps the schema and name of each table that pt-online-schema-change has swapped out to its former name."""
 
     @property
     def relevant_keywords(self) -> tuple[bytes, ...]:
@@ -56,6 +59,12 @@ class ViewAndTriggerTracker:
             trigger == _VIEW_PLACEHOLDER_NAME for _, _, trigger in self._known.get(_casefold_table_name(db, table), ())
         )
 
+    def is_being_swapped(self, db: str, table: str) -> bool:
+        """Return whether pt-online-schema-change has replaced the table, and has not yet dropped the old one or its
+        triggers.
+        """
+        return any(schema == db and former == table for (schema, _), former in self._swapped.items())
+
     def track_statement(self, statement: ParsedBinlogStatement) -> None:
         verb, what, subject = statement.verb, statement.object_kind, statement.defined_object_name
         if self._count >= TRACKED_VIEWS_AND_TRIGGERS_MAX or "TEMPORARY" in statement.modifier_keywords:
@@ -74,6 +83,8 @@ class ViewAndTriggerTracker:
             self._forget_views_and_triggers(old)
             for _, _, trigger in moved:
                 self._add(new, trigger)
+            if is_swapped_out_name(new.table, old.table) and len(self._swapped) < TRACKED_VIEWS_AND_TRIGGERS_MAX:
+                self._swapped[new.schema_name, new.table] = old.table
 
     def _add(self, name: ParsedTableName, trigger: str) -> None:
         own = self._known.setdefault(_casefold_table_name(name.schema_name, name.table), set())
@@ -90,6 +101,7 @@ class ViewAndTriggerTracker:
         With `only`, just the trigger of that name is forgotten. With `keeps_view`, views stay.
         """
         key, is_schema = (_casefold_table_name(name.schema_name, name.table), name.table == ALL_TABLES)
+        self._swapped.pop((name.schema_name, name.table), None)
         for each in [it for it in self._known if it[0] == key[0]] if is_schema else [key]:
             own = self._known.get(each, set())
             for db, table, trigger in list(own):
@@ -97,6 +109,7 @@ class ViewAndTriggerTracker:
                 if is_named and only in {None, trigger} and not (keeps_view and trigger == _VIEW_PLACEHOLDER_NAME):
                     own.remove((db, table, trigger))
                     self._count -= 1
+                    self._swapped.pop((db, table), None)
             if not own:
                 self._known.pop(each, None)
 

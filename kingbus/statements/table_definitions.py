@@ -2,6 +2,7 @@
 table after LIKE, and removes foreign keys from such statements.
 """
 
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -43,6 +44,7 @@ class TableDdlBody:
     """The objects that must exist for this CREATE TABLE or ALTER TABLE to succeed: the table after LIKE, and the
     sequences used in default values.
     """
+    is_like_other_table: bool = False
     merge_union_tables: list[ParsedTableName] = field(default_factory=list)
     """The underlying tables in the UNION=(...) option of a table with ENGINE=MERGE."""
     foreign_keys: list[ForeignKeyClause] = field(default_factory=list)
@@ -58,6 +60,7 @@ def parse_table_ddl_body(reader: StatementTokenCursor, table: ParsedTableName, *
     found = TableDdlBody(reader.index)
     if reader.consume_if_any("LIKE") or reader.consume_if_sequence("(", "LIKE"):
         found.required_objects.append(reader.name())
+        found.is_like_other_table = True
     while reader.has_more_tokens and not found.has_select_query:
         match reader.consume_token():
             case "SELECT":
@@ -113,7 +116,7 @@ def _unquote_and_lowercase_name(name: bytes) -> bytes:
     return name.strip(b'`"[]').lower()
 
 
-def only_recreates_foreign_keys(reader: StatementTokenCursor, keys: list[ForeignKeyClause], body: int) -> bool:
+def only_recreates_foreign_keys(reader: StatementTokenCursor, keys: Sequence[ForeignKeyClause], body: int) -> bool:
     """Return whether an ALTER TABLE only drops the foreign keys `keys` and adds them again under names that differ just
     in leading underscores.
 
@@ -132,17 +135,32 @@ def only_recreates_foreign_keys(reader: StatementTokenCursor, keys: list[Foreign
     return bool(keys) and keys[-1].end == reader.index
 
 
-def remove_foreign_keys_from_text(reader: StatementTokenCursor, keys: list[ForeignKeyClause], body: int) -> bytes:
-    """Return the text of a CREATE TABLE or ALTER TABLE with the foreign key clauses `keys` cut out, or b"" if the
-    statement has no other clause.
+def rewrite_table_ddl(
+    reader: StatementTokenCursor,
+    body: int,
+    *,
+    without: Sequence[ForeignKeyClause],
+    renamed: Mapping[ParsedTableName, bytes],
+) -> bytes:
+    """Return a CREATE TABLE or ALTER TABLE without some foreign keys and with other names for some sequences, or b""
+    if no clause remains.
 
-    `body` is the index of the first token after the table's name.
+    `body` is the index of the first token after the table's name. Keys and names are in the statement's order.
     """
-    starts = [body, *(key.end for key in keys)]
-    ends = [*(key.start_token_index for key in keys), reader.index]
+
+    def spell(start: int, end: int) -> bytes:
+        parts: list[bytes] = []
+        for name, alias in renamed.items():
+            if start <= name.start_token_index < end:
+                parts += reader.text(start, name.start_token_index), alias
+                start = name.end
+        return b" ".join([*parts, reader.text(start, end)])
+
+    starts = [body, *(key.end for key in without)]
+    ends = [*(key.start_token_index for key in without), reader.index]
     pieces: list[bytes] = []
     for start, end in zip(starts, ends, strict=True):
-        piece = reader.text(start, end)
+        piece = spell(start, end)
         if not pieces or pieces[-1].endswith(b"("):
             piece = piece.removeprefix(b",")
         if piece := piece.removesuffix(b",").strip():

@@ -121,6 +121,7 @@ class TableFilteredDumpOutput(DumpOutput):
         out.server_version = file.start.server_version if file is not None else ""
         out.crc_bytes = CRC_BYTES if self._names.crc else 0
         out.is_for_mysql = request.is_server and not self._names.is_mariadb
+        out.is_for_connector = request.is_library
         out.unpacks = self._names.is_mariadb and not request.is_server
         out.stamps = request.is_server and request.kind == "position"
         out.pads = out.is_for_mysql and request.sums_event_lengths_for_position

@@ -43,8 +43,6 @@ CREATE TABLE /* 99999 shop.*/ secret (i INT REFERENCES a (i) ON DELETE CASCADE)
 CREATE TABLE /*!50000 secret.*/ a (i INT)
 CREATE TABLE `shop.secret` (i INT)
 ALTER TABLE a ADD CONSTRAINT f FOREIGN KEY (i) REFERENCES secret (i)
-ALTER TABLE a DROP FOREIGN KEY `__f`, ADD CONSTRAINT `f` FOREIGN KEY (i) REFERENCES secret (i)
-ALTER TABLE a DROP FOREIGN KEY `__1`, ADD CONSTRAINT `1` FOREIGN KEY (i) REFERENCES secret (i)
 DROP INDEX a ON secret
 RENAME TABLE secret TO _secret_old
 CREATE ALGORITHM=UNDEFINED DEFINER=`a`@`b` VIEW shop.v AS SELECT * FROM secret
@@ -85,6 +83,7 @@ CREATE TABLE a (i INT CONSTRAINT a_ibfk_1 REFERENCES secret (i))
 CREATE TABLE _a_new (i INT REFERENCES secret (i))
 CREATE TABLE _a_new (i INT CONSTRAINT `1` REFERENCES secret (i), j INT REFERENCES b (j))
 CREATE TABLE _a_new (i INT CONSTRAINT _a_ibfk_1 REFERENCES secret (i) ON DELETE CASCADE)
+ALTER TABLE a DROP FOREIGN KEY `__1`, ADD CONSTRAINT `1` FOREIGN KEY (i) REFERENCES secret (i)
 ALTER TABLE a DROP FOREIGN KEY `2`, ADD CONSTRAINT `1` FOREIGN KEY (i) REFERENCES secret (i)
 ALTER TABLE a DROP FOREIGN KEY _1, ADD CONSTRAINT `1` FOREIGN KEY (i) REFERENCES secret (i), FORCE
 ALTER TABLE _a_new DROP FOREIGN KEY _1, ADD CONSTRAINT `1` FOREIGN KEY (i) REFERENCES secret (i)
@@ -114,6 +113,7 @@ REPLACED = {
     "CREATE TABLE a (i INT CONSTRAINT f REFERENCES secret (i))": "CREATE TABLE a (i INT )",
     "CREATE TABLE _a_new (i INT CONSTRAINT `1` REFERENCES c (i))": "CREATE TABLE _a_new (i INT )",
     f"ALTER TABLE a DROP FOREIGN KEY f, ADD {_OUTWARD}": "ALTER TABLE a DROP FOREIGN KEY f",
+    f"ALTER TABLE a DROP FOREIGN KEY __f, ADD {_OUTWARD}": "ALTER TABLE a DROP FOREIGN KEY __f",
     f"CREATE TABLE a ({_OUTWARD}, i INT)": "CREATE TABLE a ( i INT)",
     f"CREATE TABLE a (i INT, {_OUTWARD}, j INT, {_OUTWARD})": "CREATE TABLE a (i INT , j INT )",
     f"ALTER TABLE a ADD {_OUTWARD}, FORCE": "ALTER TABLE a FORCE",
@@ -160,6 +160,68 @@ def test_statement_on_both_an_included_and_an_excluded_table_is_a_permanent_erro
     assert verdict(text).is_unsafe_to_skip
     assert "crm.a" in verdict(text).reason
     assert "secret" not in verdict(text).reason
+
+
+def connectors_verdict(text: str) -> FilterDecision:
+    return decide_on_statement(
+        text.encode(), database="crm", patterns=PATTERNS, sql_mode=0, charset=0, is_for_connector=True
+    )
+
+
+@pytest.mark.parametrize(
+    ("text", "sent"),
+    [
+        ("ALTER TABLE a ADD i INT, ADD FOREIGN KEY (i) REFERENCES secret (i)", "ALTER TABLE a ADD i INT"),
+        ("ALTER TABLE a ADD i INT REFERENCES secret (i) ON DELETE CASCADE", "ALTER TABLE a ADD i INT"),
+        ("ALTER TABLE a ADD CONSTRAINT a_ibfk_1 FOREIGN KEY (i) REFERENCES secret (i)", ""),
+        ("RENAME TABLE a TO secret, b TO a", "RENAME TABLE a TO ?, b TO a"),
+        (
+            "CREATE TABLE a (i INT DEFAULT nextval(secret), j INT REFERENCES secret (i), k DEFAULT nextval(secret))",
+            "CREATE TABLE a (i INT DEFAULT nextval( ? ), j INT , k DEFAULT nextval( ? ))",
+        ),
+    ],
+)
+def test_a_connector_is_not_stopped_for_what_only_a_replicas_tables_need(text: str, sent: str) -> None:
+    assert verdict(text).action is FilterAction.REFUSE
+    found = connectors_verdict(text)
+    assert found.action is (FilterAction.REPLACE if sent else FilterAction.DROP)
+    assert re.sub(r"`_kingbus_\w+`", "?", found.text.decode()) == sent
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "CREATE TABLE a LIKE secret",
+        "RENAME TABLE a TO _a_old, secret TO a",
+        "ALTER TABLE secret EXCHANGE PARTITION p WITH TABLE a",
+        "UPDATE a SET i = 1",
+    ],
+)
+def test_a_connector_is_stopped_where_it_would_miss_rows_or_their_columns(text: str) -> None:
+    assert connectors_verdict(text).action is FilterAction.REFUSE
+
+
+@pytest.mark.parametrize("text", REFUSED.splitlines())
+def test_a_connector_is_told_no_hidden_name(text: str) -> None:
+    assert "secret" not in repr(connectors_verdict(text))
+
+
+@pytest.mark.parametrize("end", ["DROP TABLE _secret_old", "DROP TRIGGER pt_osc_crm_secret_del"])
+def test_a_rebuilt_foreign_key_is_left_out_only_while_its_parent_is_being_swapped(end: str) -> None:
+    statements = StatementFilter(PATTERNS)
+
+    def decide(text: str) -> FilterDecision:
+        return statements.decide_on_query_event(QueryEvent(b"", b"", b"crm", text.encode()), text.encode(), "8.4.0")
+
+    rebuild = f"ALTER TABLE a DROP FOREIGN KEY __f, ADD {_OUTWARD}"
+    assert decide(rebuild).depends_on_history
+    decide("CREATE TRIGGER pt_osc_crm_secret_del AFTER DELETE ON secret FOR EACH ROW DO 1")
+    decide("RENAME TABLE secret TO _secret_old, _secret_new TO secret")
+    assert decide(rebuild).action is FilterAction.DROP
+    assert decide(rebuild.replace("__f", "_1").replace(" f ", " `1` ")).action is FilterAction.DROP
+    assert decide(rebuild.replace("secret", "other")).text == b"ALTER TABLE a DROP FOREIGN KEY __f"
+    decide(end)
+    assert decide(rebuild).text == b"ALTER TABLE a DROP FOREIGN KEY __f"
 
 
 def test_table_filter_decision_does_not_depend_on_statement_length(monkeypatch: pytest.MonkeyPatch) -> None:
