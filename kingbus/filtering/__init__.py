@@ -11,5 +11,6 @@
 | `statements` | what is sent of a logged statement |
 | `changelog_tables` | gh-ost's table of heartbeats, which replicas get with their tables |
 | `refusals` | the error for a transaction that cannot be filtered |
+| `open_transaction` | the BEGIN and the table maps that a reader needs if it resumes inside a transaction |
 | `packet_buffer` | packets, checksums and positions of what is sent |
 """

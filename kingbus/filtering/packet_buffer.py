@@ -24,6 +24,7 @@ from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET, FLAG_IG
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES
 from kingbus.crc import crc32
 from kingbus.errors import KingbusError
+from kingbus.filtering.open_transaction import OpenTransaction
 
 OUTPUT_CHUNK_BYTES: Final = 512 << 10
 _UINT32_STRUCT: Final = Struct("<I")
@@ -121,6 +122,8 @@ class FilteredPacketBuffer:
         self.unpacks = False
         """Whether MariaDB's compressed events are sent unpacked. A replica gets them as they are."""
         self.start = 0
+        self.before_start: OpenTransaction | None = None
+        """If set, it is told of the events that are left out because they end at or before `start`."""
         self.position = 0
         """The position in the original binlog file at which the most recently buffered event ends."""
         self.has_grown = False
@@ -159,6 +162,8 @@ class FilteredPacketBuffer:
         Of a large event, `part` is the head and `rest` follows it. Further packets go to `add_event_continuation`.
         """
         if end <= self.start:
+            if self.before_start is not None:
+                self.before_start.note(part, size)
             return
         if self.pads:
             self._server_id = _UINT32_STRUCT.unpack_from(part, _SERVER_ID_AT)[0]

@@ -11,8 +11,9 @@ may have been extended or shortened for readers meanwhile.
 """
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from typing import Final
 
 import trio
@@ -49,6 +50,7 @@ from kingbus.replicas.dump.request import (
     DumpRequest,
     refused,
 )
+from kingbus.replicas.dump.resumption import build_resumption_events, decodes_rows, read_open_transaction
 from kingbus.replicas.dump.session import DumpSession
 from kingbus.replicas.dump.shared_sender import CaughtUpReplicaSender
 from kingbus.replicas.dump.source_reports import SourceReportCache
@@ -220,7 +222,7 @@ class _BinlogDumpSender:
         await self._out.send(events[1:])
         if self._filtered is not None:
             self._filtered.switch_to_current_file()
-            self._filtered.skip_output_before_position(begin.position)
+            self._filtered.resume_at(begin.position)
         self._index, self._packet = file.first_index, 0
         if begin.position > FIRST_EVENT_POSITION:
             await self._seek_start_position(begin)
@@ -249,43 +251,46 @@ class _BinlogDumpSender:
                 return
 
     async def _seek_start_position(self, begin: DumpStartPosition) -> None:
-        row = await self._find_start_batch(begin)
+        row = await self._run_with_heartbeats(partial(self._relay.find_row, begin.file, begin.position))
         if row is None:
             if begin.file.cut_position and self.session.are_unsent_events_still_stored(self._relay.state):
                 # The relay has no events between the purged beginning of this binlog file and the replica's start
                 # position, so start at the file's first stored event.
                 return
             raise self.session.purged()
-        if self._filtered is not None and (
-            start := await find_transaction_start(self._relay, begin.file, row, begin.position)
-        ):
-            # The requested position is inside a transaction. Read from the transaction's beginning, because the table
-            # filter needs the earlier events to decide which of the later events to send.
-            self._index, self._packet, self.session.position = start
-            return
         self._index, self._packet = row.index, row.batch_row.packets
         if begin.position > row.batch_row.end_position:
             # The replica's start position lies after a part of the binlog file that the relay never received, and no
             # later event is available yet.
             return
-        packet = (await self._read_batch_cached(row)).find_packet_at_position(begin.position)
+        batch = await self._read_batch_cached(row)
+        find_start = partial(find_transaction_start, self._relay, begin.file, row, batch, begin.position)
+        if self._filtered is not None and (start := await self._run_with_heartbeats(find_start)):
+            # The requested position is inside a transaction. Read from the transaction's beginning, because the table
+            # filter needs the earlier events to decide which of the later events to send.
+            self._index, self._packet, self.session.position = start
+            return
+        packet = batch.find_packet_at_position(begin.position)
         if packet is not None:
             self._packet = packet
         elif begin.position < row.batch_row.end_position:
             raise self.session.build_mid_event_position_error()
+        if decodes_rows(self._request) and (start := await self._run_with_heartbeats(find_start)):
+            made, stop = self.session.artificial_events, (self._index, self._packet)
+            read = partial(read_open_transaction, self._relay, start[:2], stop, crc=made.crc)
+            transaction = await self._run_with_heartbeats(read)
+            self._out.add(build_resumption_events(transaction, begin.position, self._request, made))
 
-    async def _find_start_batch(self, begin: DumpStartPosition) -> IndexedBatchMetadata | None:
-        """Return the metadata of the batch of binlog events that contains the replica's start position, or None.
-        Heartbeats are sent during the lookup, so that the replica does not time out.
-        """
-        found: IndexedBatchMetadata | None = None
+    async def _run_with_heartbeats[T](self, search: Callable[[], Awaitable[T]]) -> T:
+        """Return the result of `search`, and send heartbeats meanwhile, so that the replica does not time out."""
+        found: list[T] = []
         failure: Exception | None = None
         ended = trio.Event()
 
         async def find() -> None:
-            nonlocal found, failure
+            nonlocal failure
             try:
-                found = await self._relay.find_row(begin.file, begin.position)
+                found.append(await search())
             except KingbusError as error:
                 failure = error
             ended.set()
@@ -305,7 +310,7 @@ class _BinlogDumpSender:
                     break
         if failure is not None:
             raise failure
-        return found
+        return found[0]
 
     async def stream_events(self, first_file: FirstFileGuard) -> None:
         """Send binlog events to the replica in order, waiting for new transactions whenever it has caught up. Return

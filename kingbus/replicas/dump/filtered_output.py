@@ -15,6 +15,7 @@ import trio
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import HEARTBEAT_TYPES, EventType
 from kingbus.binlog.header import EVENT_TYPE_OFFSET, FIRST_EVENT_POSITION, EventHeader
+from kingbus.filtering.open_transaction import OpenTransaction
 from kingbus.filtering.packet_buffer import (
     FilteredPackets,
     LargeEventPart,
@@ -37,6 +38,7 @@ from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent, S
 from kingbus.replicas.dump.output import DumpOutput, DumpSink
 from kingbus.replicas.dump.prepared_search import XaPrepareSearch
 from kingbus.replicas.dump.request import DumpProgress, DumpRequest
+from kingbus.replicas.dump.resumption import build_resumption_events, decodes_rows
 from kingbus.replicas.dump.session import DumpSession
 from kingbus.replicas.dump.trigger_search import find_views_and_triggers
 
@@ -84,11 +86,14 @@ class TableFilteredDumpOutput(DumpOutput):
         """The name under which the replica knows the binlog file that is being sent."""
         return self._names.file_name
 
-    def skip_output_before_position(self, position: int) -> None:
+    def resume_at(self, position: int) -> None:
         """Send the replica nothing before `position` in the current binlog file. Earlier events may still be read,
         because the table filter needs the start of the transaction.
         """
-        self._position = self.stream.out.start = position
+        out = self.stream.out
+        self._position = out.start = position
+        may_be_inside = position > FIRST_EVENT_POSITION and decodes_rows(self._request)
+        out.before_start = OpenTransaction() if may_be_inside else None
 
     def add(self, events: Sequence[GeneratedEvent]) -> None:
         """Queue events that the relay has generated, such as heartbeats and ROTATE, for sending to the replica.
@@ -125,7 +130,7 @@ class TableFilteredDumpOutput(DumpOutput):
         out.unpacks = self._names.is_mariadb and not request.is_server
         out.stamps = request.is_server and request.kind == "position"
         out.pads = out.is_for_mysql and request.sums_event_lengths_for_position
-        self.skip_output_before_position(FIRST_EVENT_POSITION)
+        self.resume_at(FIRST_EVENT_POSITION)
 
     async def send_stored_packets(self, batch: DecodedEventBatch, first: int, last: int, *, ask: bool = False) -> None:
         """Apply the user's table filter to the batch's packets `first` to `last` - 1, and send the replica the events
@@ -205,6 +210,10 @@ class TableFilteredDumpOutput(DumpOutput):
         self, output: FilteredPackets | LargeEventPart | LengthenedTransactionMarker, *, asked: int | None
     ) -> None:
         """Send an item of the filter's output, and request an acknowledgement if it ends at the position `asked`."""
+        out = self.stream.out
+        if (transaction := out.before_start) is not None:
+            out.before_start = None
+            super().add(build_resumption_events(transaction, out.start, self._request, self._names))
         if isinstance(output, FilteredPackets):
             await self._send_packets(output, ask=output.end_position == asked)
         elif isinstance(output, LargeEventPart):
@@ -243,6 +252,8 @@ class TableFilteredDumpOutput(DumpOutput):
         period = request.heartbeat_period_s
         if not period or self._large is not None or trio.current_time() < self.sent_at + period:
             return
+        # Debezium counts the events after a BEGIN. A resumed dump that has sent nothing yet has sent no BEGIN either.
+        is_before_begin = self.stream.is_at_transaction_start or out.before_start is not None
         if request.is_server and not self._gathered and self.stream.is_in_transaction:
             if out.is_for_mysql and not out.stamps:
                 # Keep the connection alive with a filler event. A MySQL replica would record a heartbeat as a ROTATE in
@@ -252,7 +263,7 @@ class TableFilteredDumpOutput(DumpOutput):
                 out.has_grown = True
             elif made.can_send_heartbeat(self._position) and not out.has_grown:
                 super().add([made.build_heartbeat_event(self._position)])
-        elif self.stream.is_at_transaction_start and made.can_send_heartbeat(self._position):
+        elif is_before_begin and made.can_send_heartbeat(self._position):
             self.add([made.build_heartbeat_event(self._position)])
         await self.flush()
 

@@ -1,5 +1,5 @@
-"""Finds the binlog positions at which a transaction starts and ends, for replicas with a table filter (`--tables`), and
-builds the error for a transaction that cannot be filtered.
+"""Finds the binlog positions at which a transaction starts and ends, and builds the error for a transaction that a
+table filter (`--tables`) cannot handle.
 """
 
 from kingbus.binlog.gtid import format_gtid
@@ -14,21 +14,26 @@ from kingbus.filtering.refusals import format_filter_refusal
 from kingbus.mysql import errors
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_batch import DecodedEventBatch
-from kingbus.relay.served_rows import IndexedBatchMetadata, PurgedWhileReadingError, ReadableBinlog
+from kingbus.relay.served_rows import (
+    ARCHIVED_BATCH_INDEX_BASE,
+    IndexedBatchMetadata,
+    PurgedWhileReadingError,
+    ReadableBinlog,
+)
+from kingbus.relay.walk import BinlogFileBatchIterator
 from kingbus.replicas.dump.request import DumpRefusedError, refused
 
 _INDEX_ROWS_PER_READ = 256
 
 
 async def find_transaction_start(
-    relay: ReadableBinlog, file: FileRow, row: IndexedBatchMetadata, position: int
+    relay: ReadableBinlog, file: FileRow, row: IndexedBatchMetadata, batch: DecodedEventBatch, position: int
 ) -> tuple[int, int, int] | None:
     """Find the start of the transaction that contains the binlog `position`, and return its Raft log index, packet
     number and binlog position.
 
-    `position` must be in the batch of events that `row` describes. Return None if `position` lies between transactions.
+    `position` must be in `batch`, which `row` describes. Return None if `position` lies between transactions.
     """
-    batch = await relay.read_outline(row)
     packet = batch.find_packet_at_position(position)
     if packet is not None:
         is_of_file = kinds.KIND_OF_EVENT_TYPE[batch.event_type(packet)] == kinds.FILE
@@ -52,7 +57,15 @@ def _batch_ends_mid_transaction(row: IndexedBatchMetadata, batch: DecodedEventBa
 
 
 async def _find_previous_batch(relay: ReadableBinlog, file: FileRow, row: IndexedBatchMetadata) -> IndexedBatchMetadata:
-    found = await relay.find_row(file, row.batch_row.start_position - 1)
+    """Return a batch before `row`, such that no transaction starts between the two."""
+    end = row.batch_row.start_position
+    if row.index >= ARCHIVED_BATCH_INDEX_BASE:
+        # Each step back reads an archived file from its start again, so find the right batch in one pass.
+        walk = BinlogFileBatchIterator(relay, file)
+        while (earlier := await walk.next_batch_metadata()) is not None and earlier.index < row.index:
+            if earlier.batch_row.first_transaction < earlier.batch_row.packets:
+                end = earlier.batch_row.end_position
+    found = await relay.find_row(file, end - 1)
     if found is None or found.index >= row.index:
         raise PurgedWhileReadingError("the start of a transaction is purged")
     return found

@@ -1,0 +1,57 @@
+"""python-mysql-replication stops after each row event, resumes at its stored position, and gets every row once."""
+
+from contextlib import closing
+
+import pytest
+from pymysqlreplication import BinLogStreamReader
+from pymysqlreplication.row_event import WriteRowsEvent
+
+from tests.support import servers
+from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode
+from tests.support.installations import MARIADB
+from tests.support.world import World
+
+pytestmark = [pytest.mark.mysql, pytest.mark.filterwarnings("ignore:'db' is deprecated")]
+
+ORDERS = range(1, 7)
+
+
+def read_in_steps(node: KingbusNode, user: str, file: str, position: int) -> list[tuple[str, int]]:
+    login = {"host": node.host, "port": node.listen_port, "user": user, "password": LISTENER_PASSWORD}
+    found: list[tuple[str, int]] = []
+    for _ in range(4 * len(ORDERS)):
+        options = {"log_file": file, "log_pos": position, "resume_stream": True, "only_events": [WriteRowsEvent]}
+        with closing(BinLogStreamReader({**login, "ssl_disabled": True}, 100, **options)) as stream:
+            if (event := stream.fetchone()) is None:
+                break
+            found += [(event.table, row["values"]["id"]) for row in event.rows]
+            file, position = stream.log_file, stream.log_pos
+    return found
+
+
+@pytest.mark.parametrize("flavor", ["modern", pytest.param(MARIADB, marks=pytest.mark.thorough)])
+def test_library_that_resumes_inside_a_statement_gets_every_row_once(world: World, flavor: str) -> None:
+    installation = servers.modern() if flavor == "modern" else servers.mariadb()
+    source = world.server(installation, "source", server_id=1, extra=["binlog_row_metadata=FULL"])
+    source.execute("CREATE DATABASE shop")
+    for table in ("orders", "audit"):
+        source.execute(f"CREATE TABLE shop.{table} (id INT, note LONGTEXT)")
+    source.execute("CREATE TRIGGER shop.t AFTER INSERT ON shop.orders FOR EACH ROW INSERT INTO audit SET id = NEW.id")
+    cluster = world.cluster(count=1)
+    cluster.start_receiver(source, flavor="mariadb" if flavor == MARIADB else "mysql")
+    cluster.start_listeners()
+    node, secret = cluster.leader(), world.directory / "password"
+    secret.write_text(LISTENER_PASSWORD)
+    options = "--role", "replication", "--password-file", str(secret), "--tables", "shop.orders"
+    assert node.command("user", "create", "filtered", *options).returncode == 0
+
+    def insert() -> tuple[str, int]:
+        """Write one statement that takes several batches, and return the offset before it."""
+        offset = source.binlog_position()
+        source.execute("INSERT INTO shop.orders VALUES " + ",".join(f"({n}, REPEAT('x', 500000))" for n in ORDERS))
+        cluster.wait_for_gtids(source.gtid_executed(), source)
+        return offset
+
+    offset = insert()
+    assert read_in_steps(node, LISTENER_USER, *offset) == [(table, n) for n in ORDERS for table in ("orders", "audit")]
+    assert read_in_steps(node, "filtered", *offset) == [("orders", n) for n in ORDERS]

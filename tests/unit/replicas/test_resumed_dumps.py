@@ -1,0 +1,126 @@
+"""Libraries that resume inside a transaction get exactly the rest of its rows."""
+
+import struct
+
+import pytest
+
+from kingbus.binlog.checksum import has_valid_crc
+from kingbus.binlog.event_types import EventType as Type
+from kingbus.binlog.header import FLAG_ARTIFICIAL_EVENT, EventHeader
+from kingbus.filtering import open_transaction
+from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.mysql.programs import ClientProgram
+from tests.support.archived_node import ArchivedNode, small_chunks
+from tests.support.relay_logs import UUID_A, BinlogFile, gtids
+from tests.support.relay_node import RelayNode, Replica, by_position
+
+NAME = "binlog.000001"
+BEGIN, XID = (Type.QUERY, bytes(13) + b"\0BEGIN"), (Type.XID, bytes(8))
+LIBRARY = {"server_id": 7, "program": ClientProgram.OTHER}
+DEBEZIUM = {"server_id": 7, "heartbeat_period_s": 60.0}
+
+
+def statement(*changes, padding=0):
+    """The events for rows that are written as "table:text". All statements use the same table numbers."""
+    tables = list(dict.fromkeys(each.split(":")[0] for each in changes))
+    events = [(Type.ROWS_QUERY, b"\0text")]
+    for number, table in enumerate(tables):
+        names = b"\4shop\0" + bytes([len(table)]) + table.encode() + b"\0"
+        events.append((Type.TABLE_MAP, struct.pack("<Q", number) + names + b"\1\3\0\0" + bytes(padding)))
+    for at, change in enumerate(changes, 1):
+        table, text = change.split(":")
+        events.append((Type.WRITE_ROWS, struct.pack("<I2xH", tables.index(table), at == len(changes)) + text.encode()))
+    return events
+
+
+FIRST = [BEGIN, *statement("a:1", "a:2"), *statement("b:3", "a:4", "c:5", "b:6", "a:7", "c:8"), *statement("a:9"), XID]
+SECOND = [BEGIN, *statement("b:10", "a:11"), XID]
+
+
+def node_with(*transactions, size=1 << 30):
+    node, file = RelayNode(), BinlogFile(NAME, UUID_A, gtids(""))
+    for number, events in enumerate(transactions, 1):
+        file.transaction_of(number, events)
+    file.rotate("binlog.000002")
+    node.hold(file, BinlogFile("binlog.000002", UUID_A, gtids(f"a:1-{len(transactions)}")), size=size)
+    return node, file
+
+
+def decode(events):
+    """The rows as a library decodes them, each with the position that it stores after the row."""
+    tables, found = {}, []
+    for event in events:
+        header, number = EventHeader.decode(event), event[19:25]
+        assert has_valid_crc(event)
+        if header.type == Type.TABLE_MAP:
+            tables[number] = event[34 : 34 + event[33]].decode()
+        elif header.type == Type.WRITE_ROWS:
+            found.append((f"{tables[number]}:{event[27:-4].decode()}", header.log_pos))
+            tables = {} if event[25] & 1 else tables
+    return found
+
+
+@pytest.mark.parametrize("size", [1, 3, 100])
+@pytest.mark.parametrize("tables", [None, "shop.a,shop.b"])
+@pytest.mark.parametrize("is_archived", [False, True])
+async def test_library_gets_exactly_the_rows_after_any_position(monkeypatch, size, tables, is_archived):
+    small_chunks(monkeypatch, 70 * size)
+    held, file = node_with(FIRST, SECOND, size=size)
+    node, options = ArchivedNode(held), {**LIBRARY, "tables": tables and TablePatterns.parse(tables)}
+    if is_archived:
+        await node.archive_all()
+        node.purge(1)
+    rows = [row for row in decode(each.data for each in file.events) if not (tables and row[0].startswith("c"))]
+    for position in (event.start for event in file.events[1:]):
+        replica = await node.dump(by_position(NAME, position, **options))
+        assert replica.finished
+        assert decode(replica.events) == [row for row in rows if row[1] > position]
+        assert not tables or b"shop\0\1c" not in replica.raw
+        for header in map(EventHeader.decode, replica.events):
+            if header.type == Type.TABLE_MAP and header.log_pos <= position:
+                assert (header.log_pos, header.flags) == (position, FLAG_ARTIFICIAL_EVENT)
+
+
+@pytest.mark.parametrize(
+    "reader", [{"is_server": True}, {"program": ClientProgram.MYSQLBINLOG}, {"program": ClientProgram.KINGBUS}]
+)
+async def test_replicas_and_downloads_get_only_the_stored_events(reader):
+    node, file = node_with(FIRST)
+    for position in (event.start for event in file.events[1:]):
+        replica = await node.dump(by_position(NAME, position, **DEBEZIUM, **reader))
+        assert b"".join(replica.stored[1:-2]) == file.bytes(start=position)
+
+
+@pytest.mark.parametrize("tables", [None, "shop.*"])
+async def test_debezium_gets_one_begin_from_whose_start_it_can_count_events(tables):
+    """With none, it would skip the stored count of events in the next transaction."""
+    node, file = node_with(FIRST, size=4)
+    for position in (event.start for event in file.events[3:-1]):
+        request = by_position(NAME, position, **DEBEZIUM, tables=tables and TablePatterns.parse(tables))
+        reader = Replica(request)
+        await reader.attach(node)
+        events = reader.events[2:]
+        begin, following = map(EventHeader.decode, events[:2])
+        assert [at for at, event in enumerate(events) if event[:-4].endswith(b"BEGIN")] == [0]
+        assert begin.log_pos - begin.size == position
+        if position > file.events[3].start:
+            assert (following.type, following.log_pos) == (Type.HEARTBEAT, position)
+
+
+async def test_other_libraries_get_no_second_begin():
+    node, file = node_with(FIRST)
+    replica = await node.dump(by_position(NAME, file.events[7].start, **LIBRARY, heartbeat_period_s=60.0))
+    assert b"BEGIN" not in replica.raw
+
+
+@pytest.mark.parametrize("tables", [None, "shop.*"])
+async def test_large_table_maps_are_repeated_up_to_a_limit(monkeypatch, tables):
+    node, file = node_with([BEGIN, *statement("a:1", "b:2", "a:3", padding=1 << 20), XID])
+    request = by_position(NAME, file.events[-3].start, **LIBRARY, tables=tables and TablePatterns.parse(tables))
+    assert [row for row, _ in decode((await node.dump(request)).events)] == ["a:3"]
+
+    monkeypatch.setattr(open_transaction, "TABLE_MAPS_BYTES_MAX", 2 << 20)
+    replica = await node.dump(request)
+    assert replica.refusal.code == 1236
+    assert "Start at the beginning of its transaction" in replica.refusal.message
+    assert not decode(replica.events)
