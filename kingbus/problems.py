@@ -1143,7 +1143,7 @@ class ProblemCode(StrEnum):
         effect=Effect.ERASES,
     )
     UNPROVEN = "unproven", _make_divergence_problem_kind(
-        "a database server has a transaction, but refuses to send it to the relay for comparison",
+        "a new source cannot be shown to have the transactions and the columns that the readers have",
     )
 
     # Replicas

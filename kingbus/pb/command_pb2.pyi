@@ -52,7 +52,7 @@ class Command(_message.Message):
     SITE_REVISION_FIELD_NUMBER: _builtins.int
     FILE_NOTE_FIELD_NUMBER: _builtins.int
     version: _builtins.int
-    """1 to 19; state/command.py says which command needs which. A node stops with an error at a larger one."""
+    """1 to 21; state/command.py says which command needs which. A node stops with an error at a larger one."""
     @_builtins.property
     def event_batch(self) -> Global___EventBatch: ...
     @_builtins.property
@@ -757,6 +757,8 @@ class SourceChoice(_message.Message):
     COPIES_FIELD_NUMBER: _builtins.int
     IS_UNCHECKED_FIELD_NUMBER: _builtins.int
     WAIVER_TIME_FIELD_NUMBER: _builtins.int
+    READER_STOPS_FIELD_NUMBER: _builtins.int
+    COLUMNS_FROM_EPOCH_FIELD_NUMBER: _builtins.int
     channel: _builtins.int
     number: _builtins.int
     """1, then one more than that of the choice which it follows"""
@@ -793,6 +795,8 @@ class SourceChoice(_message.Message):
     """encoded set: the part of `given_up` that changes no data, and needed no decision"""
     is_unchecked: _builtins.bool
     """a failover had no time for the server's columns and anonymous transactions"""
+    columns_from_epoch: _builtins.int
+    """an operator has accepted that tables had other columns in earlier epochs"""
     @_builtins.property
     def retired(self) -> _containers.RepeatedCompositeFieldContainer[Global___RetiredServer]:
         """newest first"""
@@ -859,6 +863,10 @@ class SourceChoice(_message.Message):
     def waiver_time(self) -> Global___WaiverTime:
         """see source/choice/waived.py"""
 
+    @_builtins.property
+    def reader_stops(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReaderStop]:
+        """the oldest first; see state/reader_stops.py"""
+
     def __init__(
         self,
         *,
@@ -898,14 +906,55 @@ class SourceChoice(_message.Message):
         copies: _abc.Iterable[Global___SourceCopy] | None = ...,
         is_unchecked: _builtins.bool = ...,
         waiver_time: Global___WaiverTime | None = ...,
+        reader_stops: _abc.Iterable[Global___ReaderStop] | None = ...,
+        columns_from_epoch: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["approved", b"approved", "place", b"place", "promotion", b"promotion", "review", b"review", "schedule", b"schedule", "waiver_time", b"waiver_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "accepted", b"accepted", "address", b"address", "ahead", b"ahead", "approved", b"approved", "channel", b"channel", "copies", b"copies", "failures", b"failures", "filtered", b"filtered", "given_up", b"given_up", "giving_up", b"giving_up", "harmless", b"harmless", "hook_guards", b"hook_guards", "incident", b"incident", "instances", b"instances", "is_guarded", b"is_guarded", "is_new", b"is_new", "is_replica", b"is_replica", "is_safe", b"is_safe", "is_unchecked", b"is_unchecked", "left_out", b"left_out", "maintenance_until", b"maintenance_until", "number", b"number", "place", b"place", "promotion", b"promotion", "reason", b"reason", "restored", b"restored", "retired", b"retired", "review", b"review", "schedule", b"schedule", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid", "servers", b"servers", "unproven_at", b"unproven_at", "unsafe", b"unsafe", "waiver_time", b"waiver_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "accepted", b"accepted", "address", b"address", "ahead", b"ahead", "approved", b"approved", "channel", b"channel", "columns_from_epoch", b"columns_from_epoch", "copies", b"copies", "failures", b"failures", "filtered", b"filtered", "given_up", b"given_up", "giving_up", b"giving_up", "harmless", b"harmless", "hook_guards", b"hook_guards", "incident", b"incident", "instances", b"instances", "is_guarded", b"is_guarded", "is_new", b"is_new", "is_replica", b"is_replica", "is_safe", b"is_safe", "is_unchecked", b"is_unchecked", "left_out", b"left_out", "maintenance_until", b"maintenance_until", "number", b"number", "place", b"place", "promotion", b"promotion", "reader_stops", b"reader_stops", "reason", b"reason", "restored", b"restored", "retired", b"retired", "review", b"review", "schedule", b"schedule", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid", "servers", b"servers", "unproven_at", b"unproven_at", "unsafe", b"unsafe", "waiver_time", b"waiver_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SourceChoice: _TypeAlias = SourceChoice  # noqa: Y015
+
+@_typing.final
+class ReaderStop(_message.Message):
+    """A transaction that readers would misread. They get an error instead, until an operator lets them go on."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EPOCH_FIELD_NUMBER: _builtins.int
+    FILE_NAME_FIELD_NUMBER: _builtins.int
+    POSITION_FIELD_NUMBER: _builtins.int
+    SCHEMA_FIELD_NUMBER: _builtins.int
+    TABLE_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    epoch: _builtins.int
+    file_name: _builtins.str
+    """the source's own name; empty until the next transaction arrives"""
+    position: _builtins.int
+    """where the transaction begins"""
+    schema: _builtins.str
+    """with `table`: only readers that get this table stop; empty: all do"""
+    table: _builtins.str
+    reason: _builtins.str
+    def __init__(
+        self,
+        *,
+        epoch: _builtins.int = ...,
+        file_name: _builtins.str = ...,
+        position: _builtins.int = ...,
+        schema: _builtins.str = ...,
+        table: _builtins.str = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "file_name", b"file_name", "position", b"position", "reason", b"reason", "schema", b"schema", "table", b"table"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReaderStop: _TypeAlias = ReaderStop  # noqa: Y015
 
 @_typing.final
 class WaiverTime(_message.Message):

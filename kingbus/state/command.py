@@ -20,13 +20,15 @@ from kingbus.state.authentication import MIN_VERSION_FOR_AUTH_ANNOUNCEMENT
 
 BytesLike: TypeAlias = bytes | bytearray | memoryview
 
-COMMAND_FORMAT_VERSION_MAX: Final = 20
+COMMAND_FORMAT_VERSION_MAX: Final = 21
 """The highest format version of Raft log commands that this program can apply.
 
 Version 2 added users that are valid on all listeners, accepted GTID gaps, replication by binlog position, MariaDB
 sources, compressed connections and the source's server variables. Version 3 added named replication channels.
-`version_needed` lists the additions of versions 4 to 20.
+`version_needed` lists the additions of versions 4 to 21.
 """
+MIN_VERSION_FOR_READER_STOPS: Final = 21
+"""The lowest format version of Raft log commands that can stop readers at a transaction of a new source."""
 MIN_VERSION_FOR_HARMLESS_GTIDS: Final = 20
 """The lowest format version of Raft log commands that can record which transactions change no data."""
 MIN_VERSION_FOR_REVIEWS: Final = 20
@@ -301,6 +303,8 @@ def min_version_for_source_choice(choice: SourceChoice) -> int:
     """Return the lowest format version of Raft log commands that can store all fields set in `choice`, the cluster's
     record of its replication source. An older node would drop the fields that it does not know.
     """
+    if choice.reader_stops or choice.columns_from_epoch:
+        return MIN_VERSION_FOR_READER_STOPS
     if choice.HasField("waiver_time"):
         return MIN_VERSION_FOR_WAIVER_TIME
     if choice.copies:

@@ -39,7 +39,7 @@ from kingbus.state.packed_sets import serialize_file_row
 from kingbus.state.start_lists import ConfigUndoLog, strip_configuration_lists
 from kingbus.state.used_names import BinlogNameRange, UsedBinlogNames
 
-STATE_FORMAT_VERSION_MAX: Final = 20
+STATE_FORMAT_VERSION_MAX: Final = 21
 """The highest format version of a saved relay state that this program can read. Each state is saved with the lowest
 version that can express its content, so that older programs can read the state whenever possible.
 """
