@@ -265,6 +265,8 @@ class SourceQueries(ServerQueries):
             read_only=read_only not in _READ_ONLY_OFF_VALUES,
             variables=settings.variables,
             unlogged=settings.unlogged,
+            provider=settings.provider,
+            logs_replica_updates=settings.logs_replica_updates,
             group=settings.group,
             binlog_retention_seconds=settings.binlog_retention_seconds,
             has_semi_sync=settings.has_semi_sync,
@@ -568,9 +570,8 @@ class SourceQueries(ServerQueries):
         is_off = "OFF" in logs.values()
         gtid_mode = values.pop("gtid_mode", "OFF").upper()
         of_expiry = {name: values.pop(name) for name in expiry.BINLOG_RETENTION_VARIABLES if name in values}
-        self.is_managed = (
-            identify_provider(address=self._address, version=self.version, variables=of_expiry) is not None
-        )
+        provider = identify_provider(address=self._address, version=self.version, variables=of_expiry)
+        self.is_managed = provider is not None
         if expiry.is_rds(of_expiry) and not self._is_spare:
             self._hours = self.query_rds_retention_hours()
         semi_sync = [values.pop(name) for name in _SEMI_SYNC_ENABLED_VARIABLES if name in values]
@@ -582,6 +583,8 @@ class SourceQueries(ServerQueries):
             gtid_mode="ON" if self._flavor == MARIADB else gtid_mode,
             variables=values,
             unlogged=next(iter(logs)) if is_off and self._is_also_replica() else "",
+            provider=provider,
+            logs_replica_updates=not is_off,
             group=self._group,
             binlog_retention_seconds=expiry.binlog_retention_seconds(
                 self.version, of_expiry, self._hours, address=self._address

@@ -7,6 +7,7 @@ from typing import Final, Literal, TypeAlias
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
+from kingbus.mysql.providers import Provider
 from kingbus.mysql.versions import parse_server_version, server_flavor_of
 from kingbus.pb.command_pb2 import ReceiverSession
 from kingbus.servers.disk_counters import DiskCounters
@@ -72,6 +73,9 @@ class SourceSettings:
     has_semi_sync: bool = False
     semi_sync: bool = True
     """Whether semi-sync is enabled. This is also true if the source has no semi-sync plugin."""
+    provider: Provider | None = None
+    """The provider of which the server shows a sign."""
+    logs_replica_updates: bool = True
     clock: int = field(default=0, compare=False)
     """The source's Unix time when it was asked."""
 
@@ -110,6 +114,8 @@ class SourceInfo:
     """Whether the source is read-only, so that only replication and administrators can write."""
     variables: Mapping[str, str] = field(default_factory=dict)
     unlogged: str = ""
+    provider: Provider | None = None
+    logs_replica_updates: bool = True
     group: ReplicationGroup | None = None
     binlog_retention_seconds: int = 0
     has_semi_sync: bool = False
