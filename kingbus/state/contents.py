@@ -261,10 +261,16 @@ class RelayStateData:
     def mariadb_resume_position(self) -> MariadbGtidPosition:
         """The GTID position that the relay sends when it reconnects to a MariaDB source. If an operator has accepted
         that the source lost transactions which the relay has, the position lies before those transactions.
+
+        Nor does it name an accepted errant transaction in a gap, which the source has logged before the relay's last.
         """
-        return rewind_before_lost_gtids(
-            self.mariadb_position, self.executed, self.accepted_lost_gtids.subtract(self.gtids_skipped_by_recovery)
-        )
+        passed = self.accepted_lost_gtids.subtract(self.gtids_skipped_by_recovery)
+        if self.flavor == MARIADB and self.choice is not None and self.choice.accepted:
+            accepted = GtidSet.decode(self.choice.accepted)
+            gaps = [GtidSet.decode(row.missing_before) for row in self.files if row.missing_before]
+            for gap in (*gaps, self.accepted_gap):
+                passed = passed.union(gap.intersect(accepted))
+        return rewind_before_lost_gtids(self.mariadb_position, self.executed, passed)
 
     @property
     def highest_channel_number(self) -> int:
