@@ -18,6 +18,7 @@ COM_BINLOG_DUMP_GTID.
 | `unreceived_files` | where the log goes on after a file that never came |
 | `made_events`, `adapter` | generated events, and replacement of unsupported events |
 | `reader_memory`, `conversion` | what libraries need that remember table numbers, or whether events have checksums |
+| `resumption` | the table maps for a library that resumes inside a statement |
 | `emptier` | empty transactions in place of those that a MariaDB recovery skips |
 | `output`, `large_event` | writing MySQL packets to the socket, and those of a large event piece by piece |
 | `filtered_output`, `filter_steps`, `transaction_bounds` | streams that are limited to some tables (`--tables`) |
