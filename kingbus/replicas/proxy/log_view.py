@@ -55,7 +55,6 @@ class ShownLog(Protocol):
 
     @property
     def log(self) -> ReadersLog: ...
-    def note_given_offset(self, name: str, position: int) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,9 +192,6 @@ class ForwardedQueryRewriter:
         ):
             served_name = await self._source.get_file_name_mapper()
             self._source_names = source_answers.replace_binlog_names_in_result(locations, served_name)
-        if route is StatementRoute.POSITION:
-            for name, position in source_answers.read_status_offsets(result):
-                self._properties.note_given_offset(name, position)
         match route:
             case StatementRoute.POSITION if session.properties.gtid_mode != "ON":
                 source_answers.clear_executed_gtid_set_column(result)

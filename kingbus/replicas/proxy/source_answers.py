@@ -103,14 +103,6 @@ def _edit_gtid_sets(cells: Sequence[tuple[RawRow, int]], edit: Callable[[GtidSet
             row[at] = str(edited).replace(",", ",\n").encode()
 
 
-def read_status_offsets(status: RawResult) -> list[tuple[str, int]]:
-    """Return the file and position in each row of a SHOW BINARY LOG STATUS result."""
-    cells = [(decode_utf8_lossy(row[0] or b""), row[1] or b"") for row in status.rows]
-    if status.binary:
-        return [(name, int.from_bytes(position, "little")) for name, position in cells]
-    return [(name, int(position)) for name, position in cells if position.isdigit()]
-
-
 def replace_variable_values(result: RawResult, sql: str, values: Mapping[str, str | None]) -> None:
     """Edit the source's result of SHOW VARIABLES, SHOW STATUS or a similar query in place, so that it shows the given
     `values`. A value of None removes that variable's row.
