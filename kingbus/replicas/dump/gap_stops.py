@@ -5,6 +5,7 @@ is every replica at a gap that no GTID set describes. The error then says where 
 this replica sees. This module does no I/O.
 """
 
+import math
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet, ReplicaGtids, SkippedGtids
@@ -21,6 +22,27 @@ _QUOTED_GTID_SET_CHARS_MAX: Final = 250
 """The GTID set in an error message to a replica is cut to this many characters, because a replica shows only 512
 characters of an error.
 """
+DELIVERY_SECONDS: Final = 2.0
+"""How long a connector gets to deliver its last rows before the error at a gap. At an error, Debezium drops the rows
+that it has queued, and by default it takes them from that queue twice a second.
+"""
+_PAUSE_SECONDS_MIN: Final = 0.01
+
+
+def list_pauses_before_error(request: DumpRequest, error: errors.MySQLError, silent_seconds: float) -> list[float]:
+    """Return the pauses before `error` may end a stream that has been silent for so long. A heartbeat follows each.
+
+    Debezium leaves a stream that is silent for little more than its heartbeat period, and can hang if the error arrives
+    just then. So the heartbeats come twice as often as it has asked for, and the last one right before the error.
+    """
+    left = DELIVERY_SECONDS - silent_seconds
+    has_queue = request.is_library and not request.non_blocking
+    if error.stop is not errors.DumpStopReason.GAP_REACHED or not has_queue or left <= 0:
+        return []
+    if not request.heartbeat_period_s:
+        return [left]
+    count = math.ceil(left / max(request.heartbeat_period_s / 2, _PAUSE_SECONDS_MIN))
+    return [0.0] + [left / count] * count
 
 
 def describe_file_start(request: DumpRequest, file: FileRow) -> str:
