@@ -19,6 +19,7 @@ from kingbus.mysql.versions import ServerVersion, parse_server_version
 from kingbus.replicas.dump.readers_log import ReadersLog
 from kingbus.replicas.proxy import source_answers
 from kingbus.replicas.proxy.offset_checks import OffsetCheck
+from kingbus.replicas.proxy.pending_commits import wait_for_commits
 from kingbus.replicas.proxy.source_session import SourceSession
 from kingbus.replicas.proxy.source_statements import (
     FILE_NAME_PARAMETER_SQL,
@@ -181,6 +182,12 @@ class ForwardedQueryRewriter:
                 self._source_names = {served_name(str(row[0])): str(row[0]) for row in status.rows}
             for served, name in self._source_names.items():
                 await link.ask(build_file_name_variables_sql(served, name))
+
+    async def wait_before_position(self, amendment: StatementAdjustment) -> None:
+        """If the statement asks for the source's position, wait until that includes all that readers can have."""
+        has_gtids = self._has_mysql_gtids and self._session.properties.gtid_mode == "ON"
+        if amendment.route is StatementRoute.POSITION and has_gtids:
+            await wait_for_commits(await self._source.ensure_connected(), self._properties.log.state.executed)
 
     async def edit_source_result(self, result: RawResult, amendment: StatementAdjustment) -> None:
         """Edit the source's `result` of a forwarded query in place, so that it shows the relay's binlog file names,

@@ -230,6 +230,7 @@ class ClientCommandRouter:
         return self._protocol.finish_command_without_response()
 
     async def _forward_and_rewrite_result(self, command: bytes, amendment: StatementAdjustment) -> bytes:
+        await self._view.wait_before_position(amendment)
         payloads = await (await self.source.ensure_connected()).send_and_read_response(command)
         result = RawResult.decode(payloads, binary=command[0] == Command.STMT_EXECUTE)
         if result is not None:

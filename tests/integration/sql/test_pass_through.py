@@ -6,6 +6,7 @@ import socket
 import struct
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from typing import Any
 
@@ -20,6 +21,7 @@ from kingbus.mysql.packet import frame_payload_as_packets
 from kingbus.mysql.raw_result import RawColumn
 from kingbus.servers.dialect import ReplicationSqlDialect
 from tests.support.installations import tool
+from tests.support.scenes import semi_sync
 from tests.support.scenes.pass_through import (
     PASSWORD,
     SOURCE_PASSWORD,
@@ -268,6 +270,33 @@ def test_the_mysql_client_gets_the_same_output_from_relay_and_source(scene: Scen
 
 
 @pytest.mark.thorough
+def test_position_waits_for_a_commit_that_readers_already_have(world: World) -> None:
+    """As in Debezium's read-only incremental snapshot, which would deliver the old row after the new one."""
+    spelling = semi_sync.new_names()
+    scene = make_scene(world, spelling.installation, extra=spelling.source_settings)
+    source = scene.source
+    spelling.switch_on(source)
+
+    def count_selects() -> int:
+        return int(source.execute("SHOW GLOBAL STATUS LIKE 'Com_select'")[0][1])
+
+    def read_chunk() -> tuple[str, Any]:
+        return rows(client, "SHOW BINARY LOG STATUS")[0][4], rows(client, "SELECT name FROM shop.t WHERE id = 1")
+
+    with ThreadPoolExecutor(2) as pool, source.connect() as writer, scene.connect() as client:
+        try:
+            update = pool.submit(rows, writer, "UPDATE shop.t SET name = 'new' WHERE id = 1")
+            wait_for(lambda: spelling.of_source(source, "wait_sessions") == "1", what="the commit to wait")
+            scene.wait_relayed()
+            before = count_selects()
+            chunk = pool.submit(read_chunk)
+            wait_for(lambda: chunk.done() or count_selects() > before + 10, what="the relay to ask repeatedly")
+        finally:
+            source.execute("SET GLOBAL rpl_semi_sync_source_enabled = OFF")
+        update.result()
+        assert chunk.result() == (source.gtid_executed(), [("new",)])
+
+
 def test_show_master_status_has_no_gtids_in_file_position_mode(world: World) -> None:
     scene = make_scene(world, modern(), mode="position")
     with scene.connect() as client:
