@@ -404,6 +404,6 @@ class DumpOutput:
         self._record_bytes_sent(len(data))
 
     def _record_bytes_sent(self, size: int) -> None:
-        self.sent_at = self._progress.last_send_time = trio.current_time()
+        self.sent_at = trio.current_time()
         self._progress.bytes_sent += size
         metrics.BINLOG_DUMP_SENT_BYTES_TOTAL.total += size

@@ -161,7 +161,7 @@ class DumpProgress:
     """How far the binlog has been sent to one replica, for status pages. Only the sending code changes it.
 
     `bytes_sent_from_disk` is the part of `bytes_sent` that went straight from disk to the socket. `next_sequence` is
-    the sequence id for the next MySQL packet, such as a final error. `last_send_time` is on trio's clock.
+    the sequence id for the next MySQL packet, such as a final error.
     `needs_no_local_log_file` is true if the replica reads archived files or has reached a recovery's target, so that it
     keeps no purged file open.
     """
@@ -171,7 +171,6 @@ class DumpProgress:
     position: int = 0
     bytes_sent: int = 0
     bytes_sent_from_disk: int = 0
-    last_send_time: float | None = None
     oldest_unsent_event_time: int = 0
     """The timestamp of the oldest binlog event that the replica has not fully received, from which its lag is computed.
     0 if everything was sent.
