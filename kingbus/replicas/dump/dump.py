@@ -38,6 +38,7 @@ from kingbus.relay.served_rows import (
 from kingbus.replicas.dump.ahead_gate import AheadReaderGate
 from kingbus.replicas.dump.closed_files import FirstFileGuard, NewestSourceFile
 from kingbus.replicas.dump.filtered_output import TableFilteredDumpOutput
+from kingbus.replicas.dump.gap_stops import list_pauses_before_error
 from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent
 from kingbus.replicas.dump.next_packets import NewlyCommittedPackets
 from kingbus.replicas.dump.output import ACK_REQUEST_INTERVAL_SECONDS, DumpOutput, DumpSink
@@ -120,9 +121,14 @@ async def run_binlog_dump(
             dump = _BinlogDumpSender(relay, request, start.session, sink=sink, progress=progress, sender=sender)
             await dump.send_opening_events(begin)
             node = None if start.is_current else catch_up
-            await dump.stream_events(
-                FirstFileGuard(relay, request, begin.file, node=node, newest=newest_file, seconds=catch_up_seconds_max)
+            guard = FirstFileGuard(
+                relay, request, begin.file, node=node, newest=newest_file, seconds=catch_up_seconds_max
             )
+            try:
+                await dump.stream_events(guard)
+            except DumpRefusedError as error:
+                await dump.send_heartbeats_before(error)
+                raise
 
 
 def _limit_binlog_to_recovery_target(
@@ -552,6 +558,13 @@ class _BinlogDumpSender:
         """
         if self.session.was_last_event_skipped and trio.current_time() >= self.next_heartbeat_time:
             await self._send_heartbeat()
+
+    async def send_heartbeats_before(self, error: DumpRefusedError) -> None:
+        """Keep the stream alive while a connector delivers the rows that it would drop at `error`."""
+        for seconds in list_pauses_before_error(self._request, error, trio.current_time() - self._out.sent_at):
+            await trio.sleep(seconds)
+            if self._request.heartbeat_period_s and self.session.can_send_heartbeat:
+                await self._send_heartbeat()
 
     async def _send_heartbeat(self) -> None:
         if (made := self.session.artificial_events).awaits_description:

@@ -2,7 +2,6 @@
 error with which the stream ends.
 """
 
-import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -17,7 +16,6 @@ from kingbus.filtering.changelog_tables import PatternsWithGhostChangelogs
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.log import get_logger
 from kingbus.mysql.errors import (
-    DumpStopReason,
     MySQLError,
     ProtocolError,
     duplicate_replica_id_error,
@@ -35,23 +33,8 @@ from kingbus.replicas.wire.streams import ReplicaStreamWriter, Stream, get_unwra
 from kingbus.storage.errors import CorruptRecordError
 
 RECEIVE_BUFFER_BYTES = 64 * 1024
-DELIVERY_SECONDS = 2.5
-"""How long a connector gets to deliver its last rows before the error at a gap. At an error, Debezium drops the rows
-that it has queued, and by default it takes them from that queue twice a second.
-
-With the manual's keep-alive interval of one second, Debezium leaves a silent stream after two seconds at most, and gets
-the error when it returns. An error that arrives just as it leaves can make it hang, so the wait must be longer.
-"""
 
 _log = get_logger("binlog_server")
-
-
-def choose_error_time(request: DumpRequest, progress: DumpProgress, error: MySQLError) -> float:
-    """Return the time on trio's clock before which the error must not end the stream."""
-    has_queue = request.is_library and not request.non_blocking
-    if error.stop is DumpStopReason.GAP_REACHED and has_queue and progress.last_send_time is not None:
-        return progress.last_send_time + DELIVERY_SECONDS
-    return -math.inf
 
 
 class ReplicaBinlogStreamer:
@@ -142,7 +125,6 @@ class ReplicaBinlogStreamer:
                     finished = True
                 except MySQLError as error:
                     failure = error
-                    await trio.sleep_until(choose_error_time(dump.request, dump.progress, error))
                 except CorruptRecordError:
                     # Report damaged binlog data with error 1236, which stops the replica and shows the message. After
                     # any other error it would silently reconnect.

@@ -1,7 +1,6 @@
 """The listener with real clients over loopback, and a small source in memory behind it."""
 
 import random
-import re
 import ssl
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -26,15 +25,14 @@ from kingbus.mysql.commands import (
     encode_register_replica,
 )
 from kingbus.mysql.constants import PACKET_PAYLOAD_MAX, Capability, ColumnType, DumpFlag
-from kingbus.mysql.errors import MySQLError, fatal_dump_error, gap_reached_error
+from kingbus.mysql.errors import MySQLError
 from kingbus.mysql.messages import HandshakeResponse, SslRequest
 from kingbus.mysql.packet import frame_payload_as_packets
 from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.net.sockets import AddressInUseError, ListenError
 from kingbus.relay.log_end import BinlogStopPosition
-from kingbus.replicas.dump.request import STATE_ALL_SENT, DumpProgress, DumpRefusedError, DumpRequest
+from kingbus.replicas.dump.request import STATE_ALL_SENT, DumpRefusedError
 from kingbus.replicas.server.binlog_server import BinlogServer
-from kingbus.replicas.server.client_dump import DELIVERY_SECONDS, choose_error_time
 from kingbus.replicas.server.client_wire import default_auth_plugin_for, format_handshake_version
 from kingbus.replicas.wire import streams
 from kingbus.security.certificate_files import read_certificate_and_key
@@ -690,24 +688,6 @@ async def test_a_failed_dump_affects_only_its_replica(failure: Exception, code: 
         assert await client.packet() is None
         assert await other.execute("SET @a = 1") == OK
         assert [each.refusal for each in server.pop_replica_disconnects()] == ["other" if code == 1236 else ""]
-
-
-def test_only_a_connector_that_was_sent_something_gets_time_before_the_error_at_a_gap() -> None:
-    connector = DumpRequest(kind="position", server_id=5)
-    sent, gap = DumpProgress(last_send_time=7), gap_reached_error("b.000002:4")
-    assert choose_error_time(connector, sent, gap) == 7 + DELIVERY_SECONDS
-    for other in ({"is_server": True}, {"non_blocking": True}, {"server_id": 0}):
-        assert choose_error_time(replace(connector, **other), sent, gap) < 0
-    assert choose_error_time(connector, DumpProgress(), gap) < 0
-    assert choose_error_time(connector, sent, fatal_dump_error("gone")) < 0
-
-
-def test_the_error_at_a_gap_comes_after_debeziums_keep_alive_has_left_the_stream() -> None:
-    """Its second look finds the stream silent. Debezium can hang if the error arrives at that moment."""
-    manual = (Path(__file__).parents[3] / "docs/reference/connectors.md").read_text()
-    (interval_ms,) = re.findall(r"^connect\.keep\.alive\.interval\.ms=(\d+)$", manual, re.MULTILINE)
-    sent, gap = DumpProgress(last_send_time=0), gap_reached_error("b.000002:4")
-    assert choose_error_time(DumpRequest(kind="position", server_id=5), sent, gap) > 2 * int(interval_ms) / 1000
 
 
 async def test_client_disconnect_ends_its_dump_immediately() -> None:
