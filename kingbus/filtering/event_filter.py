@@ -127,8 +127,7 @@ class EventFilter:
         self._held_bytes = 0
         self._rows: _BufferedHead | None = None
         self._ended_early = False
-        self._payload: range | None = None
-        self._payload_log_pos = 0
+        self._payload_end: int | None = None
 
     @property
     def is_between_statements(self) -> bool:
@@ -155,16 +154,15 @@ class EventFilter:
         if ends_any:
             self._savepoints = SavepointRenamer()
 
-    def begin_compressed_payload(self, start: int, end: int) -> None:
-        """Prepare to filter the events inside a compressed transaction, whose TRANSACTION_PAYLOAD event spans the
-        binlog positions `start` to `end`.
+    def begin_compressed_payload(self, end: int) -> None:
+        """Prepare to filter the events inside a compressed transaction that ends at the binlog position `end`.
 
         Raises FilterRequiresGtidsError if the replica computes its binlog position by adding up event lengths, because
         decompression changes those lengths.
         """
         if self._out.pads:
             raise FilterRequiresGtidsError("it is compressed")
-        self._payload, self._payload_log_pos = range(start, end), 0
+        self._payload_end = end
 
     def filter_event(self, event: BytesLike, size: int, end: int, rest: Excerpt | None = None) -> None:
         """Filter the next binlog event, which has `size` bytes and ends at the binlog position `end`.
@@ -204,12 +202,8 @@ class EventFilter:
 
     def _add_event_to_output(self, event: BytesLike, end: int, size: int = 0, rest: Excerpt | None = None) -> None:
         log_pos = None
-        if self._payload is not None:
-            # Give each decompressed event a `log_pos` that lies inside the original TRANSACTION_PAYLOAD event. A client
-            # that resumes from that position then gets the whole transaction again.
-            first_end = self._payload.start + len(event) + self._out.crc_bytes
-            log_pos = self._payload_log_pos = self._payload_log_pos or min(first_end, end - 1)
-            self._out.has_grown = True
+        if self._payload_end is not None:
+            log_pos, self._out.has_grown = end, True
         self._out.add_event_start(event, size or len(event), end, log_pos, rest)
 
     # The following methods handle the events that begin and end a transaction.
@@ -260,11 +254,11 @@ class EventFilter:
             event = _build_event_with_copied_header(
                 event, EventType.QUERY, build_minimal_query_event_body(b"COMMIT", size)
             )
-        out.add(event, end, None if self._payload is None else end)
-        if spare < 0 and self._payload is None:
+        out.add(event, self._payload_end or end, self._payload_end)
+        if spare < 0 and self._payload_end is None:
             out.mark_transaction_lengthened()
         out.mark_transaction_complete()
-        self._payload, self._savepoints = None, SavepointRenamer()
+        self._payload_end, self._savepoints = None, SavepointRenamer()
         self._xa, self._xid, self.is_empty = None, b"", False
 
     def _handle_boundary_query(self, query: QueryEvent, text: bytes, end: int, frame: TransactionBoundary) -> None:
@@ -324,7 +318,10 @@ class EventFilter:
                 raise FilterRequiresGtidsError(
                     "the transaction has a row of 16 MiB or more among rows of filtered-out tables"
                 )
-            self._maps_sent, self._ended_early, self._out.has_grown = 0, False, True
+            self._ended_early, self._out.has_grown = False, True
+            # The maps are sent a second time. With their own positions, they would move the client back.
+            for table_map, _ in self._maps[: self._maps_sent]:
+                self._out.add(table_map, self._out.position, self._out.position)
         for held in self._maps[self._maps_sent :]:
             self._add_event_to_output(*held)
         self._maps_sent = len(self._maps)
@@ -411,7 +408,7 @@ class EventFilter:
         self._emit_buffered_gtid()
         begin = _build_event_with_copied_header(event, EventType.QUERY, build_minimal_query_event_body(b"BEGIN"))
         self.is_empty, self._begin_end = True, min(end - len(event) + len(begin), end - 1)
-        if self._payload is None:
+        if self._payload_end is None:
             self._out.add(begin, self._begin_end, self._begin_end)
         else:
             self._add_event_to_output(begin, end)

@@ -20,7 +20,13 @@ from kingbus.binlog.artificial import build_event
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.excerpts import LARGE_PACKET_BYTES, BytesInMemory, Excerpt
-from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET, FLAG_IGNORABLE, BytesLike
+from kingbus.binlog.header import (
+    EVENT_HEADER_BYTES,
+    EVENT_SIZE_OFFSET,
+    FLAG_ARTIFICIAL_EVENT,
+    FLAG_IGNORABLE,
+    BytesLike,
+)
 from kingbus.binlog.receive_buffer import PACKET_HEADER_BYTES
 from kingbus.crc import crc32
 from kingbus.errors import KingbusError
@@ -28,7 +34,7 @@ from kingbus.filtering.open_transaction import OpenTransaction
 
 OUTPUT_CHUNK_BYTES: Final = 512 << 10
 _UINT32_STRUCT: Final = Struct("<I")
-_SERVER_ID_AT, _LOG_POS_AT = 5, 13
+_SERVER_ID_AT, _LOG_POS_AT, _FLAGS_AT = 5, 13, 17
 
 
 class UnfilterableTransactionError(KingbusError):
@@ -84,7 +90,7 @@ class LargeEventPart:
 @dataclass(frozen=True, slots=True)
 class LengthenedTransactionMarker:
     """A marker in the filter's output: filtering made the transaction that ends at `position` longer. A replica that
-    adds up event lengths is now past that binlog position, and must be corrected.
+    adds up event lengths is now past that binlog position, and one that ignores artificial events is before it.
     """
 
     position: int
@@ -121,6 +127,12 @@ class FilteredPacketBuffer:
         """Whether the client only reports changes, and runs no statement on tables of its own."""
         self.unpacks = False
         """Whether MariaDB's compressed events are sent unpacked. A replica gets them as they are."""
+        self.flags_overlaps = False
+        """Whether an event is marked as artificial if, by its size and `log_pos`, it starts before the last one ended.
+
+        From version 0.43 on, Debezium's binlog client otherwise concludes that `log_pos` has passed 4 GiB.
+        """
+        self._is_last_flagged = False
         self.start = 0
         self.before_start: OpenTransaction | None = None
         """If set, it is told of the events that are left out because they end at or before `start`."""
@@ -150,9 +162,9 @@ class FilteredPacketBuffer:
         """Add a binlog event to the output as it is, keeping its original checksum and `log_pos`.
         `end` is the binlog position at which the event ends.
         """
-        crc_bytes, self.crc_bytes = self.crc_bytes, 0
+        kept, self.crc_bytes, self.flags_overlaps = (self.crc_bytes, self.flags_overlaps), 0, False
         self.add_event_start(event, size, end, _UINT32_STRUCT.unpack_from(event, _LOG_POS_AT)[0], rest)
-        self.crc_bytes = crc_bytes
+        self.crc_bytes, self.flags_overlaps = kept
 
     def add_event_start(
         self, part: BytesLike, size: int, end: int, log_pos: int | None = None, rest: Excerpt | None = None
@@ -172,6 +184,9 @@ class FilteredPacketBuffer:
         _UINT32_STRUCT.pack_into(head, EVENT_SIZE_OFFSET, size + self.crc_bytes)
         if log_pos is not None or self.stamps:
             _UINT32_STRUCT.pack_into(head, _LOG_POS_AT, (end if log_pos is None else log_pos) & 0xFFFF_FFFF)
+        self._is_last_flagged = self.flags_overlaps and end - size - self.crc_bytes < max(self.position, self.start)
+        if self._is_last_flagged:
+            head[_FLAGS_AT] |= FLAG_ARTIFICIAL_EVENT
         body = memoryview(part)[EVENT_HEADER_BYTES:]
         if rest is None and size > LARGE_PACKET_BYTES:
             body, rest = self._split_large_body(body)
@@ -237,13 +252,16 @@ class FilteredPacketBuffer:
         """Mark in the output that filtering made the last transaction longer than the original. A replica that adds up
         event lengths must then be told its correct binlog position.
         """
-        if self.position > self.start:
+        if self.position > self.start and not self.flags_overlaps:
             self._items.append(LengthenedTransactionMarker(self.position))
 
     def mark_transaction_complete(self) -> None:
         """Mark all buffered events as belonging to complete transactions, so that they are still sent if the filter
         refuses the next transaction.
         """
+        if self._is_last_flagged:  # The client takes no position from an artificial event.
+            self._is_last_flagged = False
+            self._items.append(LengthenedTransactionMarker(self.position))
         self._whole = len(self._items)
 
     def discard_open_transaction(self) -> None:

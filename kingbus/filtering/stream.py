@@ -38,6 +38,7 @@ from kingbus.filtering.steps import (
     ViewAndTriggerLookupRequest,
     XaTransactionLookupRequest,
 )
+from kingbus.filtering.unpacked_positions import SharedPositionError, UnpackedPositions
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.statements.query_events import QueryEvent, get_completed_xa_id
 
@@ -112,6 +113,11 @@ class TableFilteredBinlogStream:
         return self._events.is_holding_back_gtid and not self.out.size
 
     @property
+    def is_between_transactions(self) -> bool:
+        """Whether the caller has received all packets of the last transaction, and the next one has not begun."""
+        return not (self._events.is_begun or self._events.is_holding_back_gtid or self.out.size or self._is_in_event)
+
+    @property
     def emptied_xa_transactions(self) -> dict[bytes, bool]:
         """Maps the XID of each prepared XA transaction to whether the filter removed all its changes and sent it as an
         ordinary empty transaction.
@@ -144,7 +150,7 @@ class TableFilteredBinlogStream:
         `data` has the batch's packets, but needs only the heads of large ones. `source` can read all their bytes.
 
         Raises UnfilterableTransactionError for a transaction that cannot be filtered safely, after yielding all earlier
-        transactions. Raises InvalidStartPositionError if the replica's start position is not an event boundary.
+        transactions. Raises InvalidStartPositionError or SharedPositionError for a start that cannot be served.
         """
         first, last = packets.start, packets.stop
         self.packet, self._source = first, source
@@ -214,7 +220,7 @@ class TableFilteredBinlogStream:
             elif kind == kinds.PAYLOAD:
                 yield from self._begin_payload(part[:size], Excerpt(self._source, start, stop).first(size))
             elif not self._must_unpack_rows(part):
-                yield from self._filter_event(part[:size], size, rest)
+                yield from self._filter_event(part[:size], size, self.position, rest)
             elif is_large:
                 self._row_parts = [Excerpt(self._source, start, stop).first(size)]
             else:
@@ -251,12 +257,13 @@ class TableFilteredBinlogStream:
         size = len(event)
         self._work += size // _DECOMPRESSED_BYTES_PER_WORK_UNIT
         if size > LARGE_PACKET_BYTES:
-            yield from self._filter_event(event[:HEAD_BYTES], size, Excerpt(BytesInMemory(event), HEAD_BYTES, size))
+            rest = Excerpt(BytesInMemory(event), HEAD_BYTES, size)
+            yield from self._filter_event(event[:HEAD_BYTES], size, self.position, rest)
         else:
-            yield from self._filter_event(event, size)
+            yield from self._filter_event(event, size, self.position)
 
-    def _filter_event(self, event: BytesLike, size: int, rest: Excerpt | None = None) -> Iterator[FilterStep]:
-        """Filter an event of `size` bytes. Of a large one, `event` is the head, and `rest` is what follows it."""
+    def _filter_event(self, event: BytesLike, size: int, end: int, rest: Excerpt | None = None) -> Iterator[FilterStep]:
+        """Filter an event of `size` bytes that ends at `end`. Of a large one, `event` is the head before `rest`."""
         type_ = event[EVENT_TYPE_OFFSET]
         if kinds.KIND_OF_EVENT_TYPE[type_] == kinds.QUERY:
             self._work += size // _SQL_BYTES_COUNTED_AS_ONE_EVENT
@@ -275,9 +282,9 @@ class TableFilteredBinlogStream:
                     or not is_whole_event(event, size, rest)
                     or kinds.kind_of_event(event) in _KINDS_DECIDED_BY_HEAD
                 ):
-                    self._events.filter_event(event, size, self.position, rest)
+                    self._events.filter_event(event, size, end, rest)
                 else:
-                    yield from self._filter_large_statement(event, size, rest)
+                    yield from self._filter_large_statement(event, size, end, rest)
                 break
             except TriggerHistoryNeededError:
                 pass  # Leave this block first: its traceback holds the statement.
@@ -286,12 +293,12 @@ class TableFilteredBinlogStream:
         if self._work >= EVENTS_BETWEEN_TASK_YIELDS:
             yield from self._yield_to_other_tasks()
 
-    def _filter_large_statement(self, head: BytesLike, size: int, rest: Excerpt) -> Iterator[FilterStep]:
+    def _filter_large_statement(self, head: BytesLike, size: int, end: int, rest: Excerpt) -> Iterator[FilterStep]:
         request = ReadRequest(rest, is_statement=True)
         yield request
         event = b"".join((head, request.take_answer()))
         with self.out.referring_to(memoryview(event)[len(head) :], rest):
-            self._events.filter_event(event, size, self.position)
+            self._events.filter_event(event, size, end)
         self._work = EVENTS_BETWEEN_TASK_YIELDS
 
     def _yield_to_other_tasks(self) -> Iterator[FilterStep]:
@@ -307,7 +314,7 @@ class TableFilteredBinlogStream:
 
     def _begin_payload(self, head: memoryview, event: Excerpt) -> Iterator[FilterStep]:
         """Filter a small compressed transaction, or begin to collect the parts of a large one."""
-        self._events.begin_compressed_payload(self._start, self.position)
+        self._events.begin_compressed_payload(self.position)
         header = PayloadHeader.decode(head)
         if header is None:
             raise MalformedEventError(_INCOMPLETE_PAYLOAD_MESSAGE)
@@ -321,14 +328,15 @@ class TableFilteredBinlogStream:
     def _filter_unpacked_events(self, window: BytesLike, source: ByteSource | None) -> Iterator[FilterStep]:
         """Filter the events inside a compressed transaction, which are all in `window` or else read from `source`."""
         base = at = 0  # The window's offset in the transaction, and the next event's offset in the window.
+        positions = self._place_unpacked_events()
         while True:
-            at = self._skip_excluded_rows(window, at)
+            at = self._skip_excluded_rows(window, at, positions)
             size = _declared_event_size(window, at) if at + EVENT_HEADER_BYTES <= len(window) else EVENT_HEADER_BYTES
             is_large = source is not None and size > _WINDOW_BYTES
             stop = at + (HEAD_BYTES if is_large else size)
             if stop <= len(window):
                 rest = Excerpt(source, base + stop, base + at + size) if source is not None and is_large else None
-                yield from self._filter_event(window[at:stop], size, rest)
+                yield from self._filter_event(window[at:stop], size, positions.advance(window[at:stop], size), rest)
                 at += size
                 if source is not None and self.out.size > _WINDOW_BYTES:
                     yield from self.out.drain_packets()
@@ -346,7 +354,16 @@ class TableFilteredBinlogStream:
         if at != len(window) or self._events.is_begun or self._events.is_holding_back_gtid:
             raise MalformedEventError(_INCOMPLETE_PAYLOAD_MESSAGE)
 
-    def _skip_excluded_rows(self, window: BytesLike, at: int) -> int:
+    def _place_unpacked_events(self) -> UnpackedPositions:
+        out = self.out
+        positions = UnpackedPositions(self._start, self.position, out.crc_bytes)
+        if out.before_start is None and self._start < out.start < self.position:
+            out.start = self._start  # This client is sent no table maps when it resumes, so it gets everything again.
+        elif out.start == positions.last:
+            raise SharedPositionError(self._start)
+        return positions
+
+    def _skip_excluded_rows(self, window: BytesLike, at: int, positions: UnpackedPositions) -> int:
         """Return the offset after the row events at `at` that belong to excluded tables and end no statement."""
         tables, last = self._events.is_table_id_allowed, len(window) - _ROW_EVENT_HEAD.size
         while at <= last:
@@ -359,6 +376,7 @@ class TableFilteredBinlogStream:
             ):
                 break
             at += size
+            positions.skip_row_event()
         return at
 
 

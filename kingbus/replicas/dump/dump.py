@@ -21,6 +21,7 @@ import trio
 from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.errors import KingbusError
 from kingbus.filtering.packet_buffer import InvalidStartPositionError, UnfilterableTransactionError
+from kingbus.filtering.unpacked_positions import SharedPositionError
 from kingbus.mysql import errors
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.ended_log import PointInTimeLog
@@ -63,6 +64,7 @@ from kingbus.replicas.dump.start_search import (
     ServerIdProvider,
 )
 from kingbus.replicas.dump.transaction_bounds import (
+    build_shared_position_error,
     build_unfilterable_error,
     find_transaction_end,
     find_transaction_start,
@@ -415,6 +417,8 @@ class _BinlogDumpSender:
                     )
                 except UnfilterableTransactionError as error:
                     raise await self._build_unfilterable_error(error, row, batch) from None
+                except SharedPositionError as error:
+                    raise build_shared_position_error(self._request.get_shown_name(file), error.start) from None
         self._index, self._packet = row.index, row.batch_row.packets
         self._progress.file, self._progress.position = file.served_name, session.position
         return True

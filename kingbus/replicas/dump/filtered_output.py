@@ -29,6 +29,7 @@ from kingbus.filtering.steps import (
     XaTransactionLookupRequest,
 )
 from kingbus.filtering.stream import TableFilteredBinlogStream
+from kingbus.mysql.programs import ClientProgram
 from kingbus.pb.command_pb2 import EventBatch
 from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import ReadableBinlog
@@ -130,6 +131,9 @@ class TableFilteredDumpOutput(DumpOutput):
         out.unpacks = self._names.is_mariadb and not request.is_server
         out.stamps = request.is_server and request.kind == "position"
         out.pads = out.is_for_mysql and request.sums_event_lengths_for_position
+        # Only the Java client, which sends no name, needs this. Other libraries may drop artificial events.
+        is_java = decodes_rows(request) and request.program is ClientProgram.UNNAMED
+        out.flags_overlaps = is_java and not self._names.is_mariadb
         self.resume_at(FIRST_EVENT_POSITION)
 
     async def send_stored_packets(self, batch: DecodedEventBatch, first: int, last: int, *, ask: bool = False) -> None:
@@ -156,6 +160,9 @@ class TableFilteredDumpOutput(DumpOutput):
         if batch.event_start_mask[first] and (start := batch.get_event_binlog_position(first)) != stream.position:
             stream.move_to(start)
             self._position = max(start, stream.out.start)
+        elif stream.is_between_transactions:
+            # A heartbeat may have moved the client past dropped events, and a later one must not move it back.
+            self._position = max(self._position, stream.position)
         asked = None
         if ask:
             asked = batch.get_event_binlog_position(last) if last < batch.count else batch.batch_metadata.end_position
@@ -218,8 +225,10 @@ class TableFilteredDumpOutput(DumpOutput):
             await self._send_packets(output, ask=output.end_position == asked)
         elif isinstance(output, LargeEventPart):
             await self._send_large_event_part(output, ask=asked is not None and output.end_position == asked)
-        else:
+        elif not out.flags_overlaps:
             self._reset_replica_position(output.position)
+        elif self._names.can_send_heartbeat(output.position):
+            super().add([self._names.build_heartbeat_event(output.position)])
 
     async def _send_large_event_part(self, part: LargeEventPart, *, ask: bool) -> None:
         if self.marks:

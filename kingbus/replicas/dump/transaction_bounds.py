@@ -88,6 +88,15 @@ async def find_transaction_end(relay: ReadableBinlog, row: IndexedBatchMetadata,
         row, rows, packet = rows[0], rows[1:], -1
 
 
+def build_shared_position_error(file: str, start: int) -> DumpRefusedError:
+    """Build the error for a position that several events of the compressed transaction at `start` share."""
+    text = (
+        "The requested position is inside a compressed transaction, and does not say which of its rows the client "
+        f"has. Start at position {start} of {file} to get all of them again"
+    )
+    return refused(errors.fatal_dump_error(text))
+
+
 def build_unfilterable_error(
     reason: UnfilterableTransactionError,
     transaction: tuple[bytes, str, int] | None,

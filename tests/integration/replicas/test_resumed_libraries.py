@@ -9,6 +9,7 @@ from pymysqlreplication.row_event import WriteRowsEvent
 from tests.support import servers
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode
 from tests.support.installations import MARIADB
+from tests.support.waiting import wait_for
 from tests.support.world import World
 
 pytestmark = [pytest.mark.mysql, pytest.mark.filterwarnings("ignore:'db' is deprecated")]
@@ -32,7 +33,9 @@ def read_in_steps(node: KingbusNode, user: str, file: str, position: int) -> lis
 @pytest.mark.parametrize("flavor", ["modern", pytest.param(MARIADB, marks=pytest.mark.thorough)])
 def test_library_that_resumes_inside_a_statement_gets_every_row_once(world: World, flavor: str) -> None:
     installation = servers.modern() if flavor == "modern" else servers.mariadb()
-    source = world.server(installation, "source", server_id=1, extra=["binlog_row_metadata=FULL"])
+    # Since 11.4, MariaDB gives the events inside a transaction no position by default.
+    extra = ["binlog_row_metadata=FULL", "loose_binlog_legacy_event_pos=ON"]
+    source = world.server(installation, "source", server_id=1, extra=extra)
     source.execute("CREATE DATABASE shop")
     for table in ("orders", "audit"):
         source.execute(f"CREATE TABLE shop.{table} (id INT, note LONGTEXT)")
@@ -49,9 +52,16 @@ def test_library_that_resumes_inside_a_statement_gets_every_row_once(world: Worl
         """Write one statement that takes several batches, and return the offset before it."""
         offset = source.binlog_position()
         source.execute("INSERT INTO shop.orders VALUES " + ",".join(f"({n}, REPEAT('x', 500000))" for n in ORDERS))
-        cluster.wait_for_gtids(source.gtid_executed(), source)
+        end = source.binlog_position()[1]
+        wait_for(lambda: any(file["size"] >= end for file in node.get("/binlog/files")), what="the statement")
         return offset
 
     offset = insert()
     assert read_in_steps(node, LISTENER_USER, *offset) == [(table, n) for n in ORDERS for table in ("orders", "audit")]
     assert read_in_steps(node, "filtered", *offset) == [("orders", n) for n in ORDERS]
+
+    if flavor != MARIADB:
+        source.execute("SET SESSION binlog_transaction_compression = ON")
+        offset = insert()
+        assert "Transaction_payload" in str(source.execute(f"SHOW BINLOG EVENTS IN '{offset[0]}' FROM {offset[1]}"))
+        assert read_in_steps(node, "filtered", *offset) == [("orders", n) for n in ORDERS]

@@ -3,7 +3,9 @@
 import struct
 
 import pytest
+import zstandard
 
+from kingbus.binlog.artificial import build_event
 from kingbus.binlog.checksum import has_valid_crc
 from kingbus.binlog.event_types import EventType as Type
 from kingbus.binlog.header import FLAG_ARTIFICIAL_EVENT, EventHeader
@@ -44,6 +46,13 @@ def node_with(*transactions, size=1 << 30):
     file.rotate("binlog.000002")
     node.hold(file, BinlogFile("binlog.000002", UUID_A, gtids(f"a:1-{len(transactions)}")), size=size)
     return node, file
+
+
+async def read(node, position, tables, client=LIBRARY):
+    """A library's dump, without the checks of a replica, whose positions rise with every event."""
+    reader = Replica(by_position(NAME, position, **client, tables=tables and TablePatterns.parse(tables)))
+    await reader.attach(node)
+    return reader
 
 
 def decode(events):
@@ -96,10 +105,7 @@ async def test_debezium_gets_one_begin_from_whose_start_it_can_count_events(tabl
     """With none, it would skip the stored count of events in the next transaction."""
     node, file = node_with(FIRST, size=4)
     for position in (event.start for event in file.events[3:-1]):
-        request = by_position(NAME, position, **DEBEZIUM, tables=tables and TablePatterns.parse(tables))
-        reader = Replica(request)
-        await reader.attach(node)
-        events = reader.events[2:]
+        events = (await read(node, position, tables, DEBEZIUM)).events[2:]
         begin, following = map(EventHeader.decode, events[:2])
         assert [at for at, event in enumerate(events) if event[:-4].endswith(b"BEGIN")] == [0]
         assert begin.log_pos - begin.size == position
@@ -124,3 +130,81 @@ async def test_large_table_maps_are_repeated_up_to_a_limit(monkeypatch, tables):
     assert replica.refusal.code == 1236
     assert "Start at the beginning of its transaction" in replica.refusal.message
     assert not decode(replica.events)
+
+
+def compressed(events):
+    plain = b"".join(build_event(*each, server_id=1, crc=False) for each in events)
+    return [(Type.TRANSACTION_PAYLOAD, b"\2\1\0\0" + zstandard.compress(plain))]
+
+
+def query(text):
+    return Type.QUERY, bytes(13) + b"\0" + text
+
+
+@pytest.mark.parametrize("later_tables", ["shop.a,shop.b", "shop.*"])
+async def test_library_gets_exactly_the_rows_after_any_position_in_a_compressed_transaction(later_tables):
+    node, file = node_with(compressed(FIRST), compressed(SECOND))
+
+    events = (await read(node, 4, "shop.a,shop.b")).events
+    rows = decode((await read(node, 4, later_tables)).events)
+    assert set(decode(events)) <= set(rows)
+    assert len({position for _, position in rows}) == len(rows)
+    begin = next(EventHeader.decode(event) for event in events if b"BEGIN" in event)
+    assert begin.log_pos - begin.size == file.events[3].start
+    for position in {EventHeader.decode(event).log_pos for event in events[1:-3]}:
+        assert decode((await read(node, position, later_tables)).events) == [row for row in rows if row[1] > position]
+
+
+async def test_position_that_unpacked_events_share_is_refused_with_the_start_of_their_transaction():
+    node, file = node_with(compressed([BEGIN, *statement(*["a:1"] * 1000), XID]))
+    _, shared = decode((await read(node, 4, "shop.*")).events)[-1]
+
+    replica = await read(node, shared, "shop.*")
+
+    assert replica.refusal.code == 1236
+    assert f"Start at position {file.events[3].start} of {NAME}" in replica.refusal.message
+    assert len(decode((await read(node, file.events[3].start, "shop.*")).events)) == 1000
+
+
+def follow_like_debeziums_client(events):
+    """Check that version 0.43 would see no position pass 4 GiB, and return all positions that it takes."""
+    taken = []
+    for header, event in zip(map(EventHeader.decode, events), events, strict=True):
+        if header.type == Type.ROTATE:
+            taken.append(int.from_bytes(event[19:27], "little"))
+        elif not header.flags & FLAG_ARTIFICIAL_EVENT and (header.type != Type.FORMAT_DESCRIPTION or taken[-1] == 4):
+            assert header.log_pos >= taken[-1] + (0 if header.type == Type.HEARTBEAT else header.size)
+            taken.append(header.log_pos)
+    return taken
+
+
+@pytest.mark.parametrize(
+    "events",
+    [
+        FIRST,
+        compressed(FIRST),
+        compressed([BEGIN, *statement(*["a:1"] * 60), XID]),
+        [query(b"FLUSH STATUS")],
+        [query(b"DROP TABLE shop.a,b.c")],
+        [BEGIN, query(b"SAVEPOINT s"), query(b"SAVEPOINT t"), *statement("a:1"), XID],
+    ],
+    ids=["plain", "compressed", "dense", "emptied", "cut", "savepoints"],
+)
+async def test_debeziums_client_never_sees_a_position_go_back_and_learns_each_transactions_end(events):
+    node, file = node_with(events, SECOND)
+    ends = {event.end for event in file.events if event.ends}
+
+    sent = (await read(node, 4, "shop.a,shop.b", DEBEZIUM)).events
+    assert ends <= set(follow_like_debeziums_client(sent))
+    for position in {EventHeader.decode(event).log_pos for event in sent[1:-4]} - {min(ends) - 1}:
+        taken = follow_like_debeziums_client((await read(node, position, "shop.a,shop.b", DEBEZIUM)).events)
+        assert {end for end in ends if end > position} <= set(taken)
+
+
+async def test_maps_that_follow_a_row_of_16_mib_do_not_move_the_reader_back():
+    node, _ = node_with([BEGIN, *statement("a:" + "x" * (16 << 20), "c:1", "a:2"), XID])
+    reader = await read(node, 4, "shop.a", DEBEZIUM)
+    follow_like_debeziums_client(reader.events)
+    positions = [EventHeader.decode(event).log_pos for event in reader.events[:-3]]
+    assert positions == sorted(positions)
+    assert len(decode(reader.events)) == 2
