@@ -6,8 +6,9 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Final
 
+from kingbus.binlog.checksum import CRC_BYTES, has_valid_crc
 from kingbus.binlog.event_types import GTID_EVENT_TYPES, TRANSACTION_START_TYPES, EventType
-from kingbus.binlog.events import FormatDescription, GtidEvent, decode_previous_gtids
+from kingbus.binlog.events import FormatDescription, GtidEvent, RotateEvent, decode_previous_gtids
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EventHeader
 from kingbus.servers.errors import ServerRefusedError
@@ -60,6 +61,14 @@ def read_heads(
             head = replace(head, is_anonymous=_has_anonymous(server, facts.executed.subtract(head.first_gtid)))
         empty = head if age and head.first_time is None else None
         yield head
+
+
+def read_newest_head(server: AdminServerConnection, facts: DatabaseServerFacts) -> Head:
+    """Read the head of the open file with no privilege but that to replicate. A dump by GTID begins with its name."""
+    with closing(server.stream_binlog_events(facts.executed)) as events:
+        rotate = next(events)
+    name = RotateEvent.decode(rotate, crc_bytes=CRC_BYTES if has_valid_crc(rotate) else 0).file_name
+    return _read_head(server, name, 0, is_mariadb=facts.dialect.is_mariadb)
 
 
 def _read_head(server: AdminServerConnection, name: str, size: int, *, is_mariadb: bool) -> Head:

@@ -41,7 +41,8 @@ def reach_back(log: PrimaryLog, reserve: int, seen: list[Head]) -> tuple[str, st
         if log.by_gtid and head.is_anonymous:
             why = "The older files have transactions without GTIDs"
             break
-        if size > reserve * RESERVE_SHARE:
+        # The open file is taken whatever its size, because a reader may stand at its start.
+        if taken and size > reserve * RESERVE_SHARE:
             why = "The reserve has no room for more"
             break
         taken.append(head)

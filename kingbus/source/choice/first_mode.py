@@ -1,7 +1,7 @@
 """Replaces the mode `auto` by the one that fits the source, and chooses where the relay begins, as `setup` does."""
 
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
 
@@ -16,9 +16,9 @@ from kingbus.relay.proposals import ProposingRaftNode, propose_and_wait_until_ap
 from kingbus.security.secrets import Secret
 from kingbus.servers import log_heads
 from kingbus.servers.dialect import ReplicationSqlDialect
-from kingbus.servers.errors import ReplicationImpossibleError
+from kingbus.servers.errors import ReplicationImpossibleError, ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.servers.recent_start import PrimaryLog, reach_back
+from kingbus.servers.recent_start import CATCH_UP_TEXT, PrimaryLog, format_start, reach_back
 from kingbus.servers.server import AdminServerConnection
 from kingbus.servers.server_info import AUTO_MODE, DEFAULT_SOURCE_TIMEOUT_SECONDS, GTID_MODE, SourceInfo, choose_mode
 from kingbus.servers.session_plan import describe_invalid_start, keep_mode_of_log
@@ -101,9 +101,20 @@ def _find_start(server: AdminServerConnection, info: SourceInfo, reserve: int, *
     )
     with closing(server):
         files = log_heads.list_files(server)
-        if not files and not by_gtid:
-            return "earliest", "Without REPLICATION CLIENT, the account cannot learn the name of a later file."
+        if not files:
+            return _find_start_without_list(server, facts, by_gtid=by_gtid)
         heads = log_heads.read_heads(server, files, facts, by_gtid=by_gtid)
         return reach_back(
             PrimaryLog(facts=facts, files=files, heads=heads, clock=info.clock, by_gtid=by_gtid), reserve, []
         )
+
+
+def _find_start_without_list(
+    server: AdminServerConnection, facts: DatabaseServerFacts, *, by_gtid: bool
+) -> tuple[str, str]:
+    """Choose the start of a file for an account that may not list the files."""
+    with suppress(ServerRefusedError):
+        if by_gtid and (before := log_heads.read_newest_head(server, facts).previous):
+            start = format_start(before if facts.dialect.is_mariadb else before.union(facts.purged), facts)
+            return start, f"Without REPLICATION CLIENT, the account can only find the open file. {CATCH_UP_TEXT}"
+    return "earliest", "Without REPLICATION CLIENT, the account cannot learn the name of a later file."

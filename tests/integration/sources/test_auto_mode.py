@@ -69,6 +69,19 @@ def test_the_relay_begins_an_hour_back(world, kind):
     assert list_files(node) == names[1:]
 
 
+@pytest.mark.parametrize("kind", ["gtid", pytest.param("mariadb", marks=pytest.mark.thorough)])
+def test_the_relay_begins_at_the_start_of_the_open_file_if_it_may_not_list_the_files(world, kind):
+    source = world.server(servers.mariadb() if kind == "mariadb" else release(MYSQL_80), "source", server_id=1)
+    with source.connect() as client, client.cursor() as cursor:
+        cursor.execute("SET sql_log_bin = 0")
+        cursor.execute(f"REVOKE REPLICATION CLIENT ON *.* FROM {REPLICATION_USER}")
+    names = [write_file(source, hours_ago=hours) for hours in (1, 0)]
+    cluster, node = start_relay(world, source)
+    wait_for_end(cluster, source)
+    assert list_files(node) == names[1:]
+    assert "ago0" in node.command("binlog", "events", names[1]).stdout
+
+
 @pytest.mark.thorough
 def test_the_relay_begins_after_the_transactions_without_gtids(world):
     source = start_source(world, release(MYSQL_80), gtid=False)

@@ -68,8 +68,8 @@ def test_the_reserve_limits_the_copy() -> None:
     found = choose(files, reserve=4 * MB)
     assert found.value == str(upto(20))
     assert "no room" in found.text
-    assert choose(files, reserve=MB).value == str(upto(40))
-    assert choose(files, reserve=MB, by_gtid=False).value == "now"
+    assert choose(files, reserve=MB).value == str(upto(30))
+    assert choose(files, reserve=MB, by_gtid=False).value == "bin.000004"
 
 
 def test_files_without_gtids_are_left_out_only_by_gtid() -> None:
