@@ -37,6 +37,15 @@ def find_ahead_reader(choice: SourceChoice | None, name: str) -> AheadReader | N
     return next((each for each in choice.ahead if each.name == name), None) if choice is not None else None
 
 
+def find_refused_offset(
+    choice: SourceChoice, offset: GtidSet | tuple[str, int], executed: GtidSet
+) -> AheadReader | None:
+    """Return the record of any connector that was refused with `offset`. That of a diverged one goes first."""
+    connectors = (each for each in choice.ahead if each.name.startswith(CONNECTOR_NAME_PREFIX))
+    found = (each for each in connectors if classify_return(each, offset, executed) is Return.UNCHANGED)
+    return max(found, key=lambda each: each.is_diverged, default=None)
+
+
 def has_diverged(choice: SourceChoice, name: str) -> bool:
     """Return whether the relay has received other transactions in place of some that this reader has."""
     record = find_ahead_reader(choice, name)

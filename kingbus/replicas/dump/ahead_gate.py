@@ -13,13 +13,20 @@ from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, make_domain_server_key
 from kingbus.errors import KingbusError
 from kingbus.mysql import errors
+from kingbus.mysql.programs import ClientProgram
 from kingbus.pb.command_pb2 import AheadReader
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.replicas.dump.late_arrivals import Arrival, find_named_file, is_past_closed_file, judge_arrival
 from kingbus.replicas.dump.namesakes import find_namesakes
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, refused
-from kingbus.retention.connectors import RANDOM_SERVER_ID_MIN
-from kingbus.state.ahead_readers import CONNECTOR_NAME_PREFIX, Return, classify_return, find_ahead_reader, is_news
+from kingbus.state.ahead_readers import (
+    CONNECTOR_NAME_PREFIX,
+    Return,
+    classify_return,
+    find_ahead_reader,
+    find_refused_offset,
+    is_news,
+)
 from kingbus.state.identity import derive_server_identity
 from kingbus.state.instances import ROLE_SEEDING
 from kingbus.texts import (
@@ -41,12 +48,12 @@ class AheadReaderStore(Protocol):
 
 
 def name_reader(request: DumpRequest) -> str:
-    """Return the name of the reader's record, or "" for a client that is not known again at its return."""
+    """Return the name of the reader's record, or "" for a client that keeps no offset."""
     if request.end is not None or not request.server_id:
         return ""
     if request.is_server:
         return derive_server_identity(request.replica_uuid, request.server_id)
-    if request.non_blocking and request.server_id >= RANDOM_SERVER_ID_MIN:
+    if request.non_blocking and request.program is ClientProgram.KINGBUS:
         return ""
     return f"{CONNECTOR_NAME_PREFIX}{request.server_id}"
 
@@ -73,7 +80,9 @@ class AheadReaderGate:
 
         Raises DumpRefusedError if that fails. The error makes the reader try again, so that no refusal is forgotten.
         """
-        refusal.name = name_reader(request)
+        # A connector that draws a new server id at each start keeps one record.
+        known = self._find_record(request) if request.is_library else None
+        refusal.name = name_reader(request) if known is None else known.name
         if isinstance(offset := _get_offset(request), GtidSet):
             refusal.had = offset.encode()
         else:
@@ -94,9 +103,6 @@ class AheadReaderGate:
                 await self.remember(request, AheadReader(is_diverged=True))
             return
         if (record := self._find_record(request)) is None:
-            return
-        # Connectors may share a server id, so another offset does not show that the refused one is gone.
-        if not request.is_server and self._classify(record, request) is not Return.UNCHANGED:
             return
         with trio.move_on_after(LEADER_WAIT_SECONDS_MAX), suppress(KingbusError):
             await self._store.catch_up()
@@ -122,6 +128,9 @@ class AheadReaderGate:
         if choice is None or not choice.ahead:
             return None
         name = name_reader(request)
+        if not request.is_server:
+            # Connectors may share a server id, or draw a new one at each start. So only the offset counts.
+            return find_refused_offset(choice, _get_offset(request), self._relay.state.executed) if name else None
         # A fresh copy may happen to have the refused offset. The record ends with the seeding.
         is_seeding = any((each.identity, each.role) == (name, ROLE_SEEDING) for each in choice.instances)
         return None if is_seeding else find_ahead_reader(choice, name)

@@ -127,7 +127,29 @@ async def test_a_returning_reader_is_served_only_if_its_own_transactions_have_ar
     assert [each.is_diverged for each in scene.choice.ahead] == ([True] if code else [])
     assert await scene.connect(request) == code
     assert bool(suspects.describe_data_loss_risk(scene.choice, IDENTITY)) == (who is SERVER and bool(code))
-    assert await scene.connect(replace(request, server_id=23, replica_uuid="")) is None
+    # A connector may draw a new server id at each start. A server with another identity is another server.
+    assert await scene.connect(replace(request, server_id=23, replica_uuid="")) == (code if who is CONNECTOR else None)
+
+
+@pytest.mark.parametrize("kind", ["gtid", "position"])
+async def test_a_connector_with_random_server_ids_has_one_record_that_stops_no_other_offset(
+    kind: str, autojump_clock: object
+) -> None:
+    scene = Scene()
+    for number in range(3):
+        assert await scene.connect(ahead(kind, {"server_id": (1 << 31) + number})) == 1236
+    assert len(scene.choice.ahead) == 1
+    scene.receive(file := second_file(NOW + 5))
+
+    assert await scene.connect(ahead(kind, CONNECTOR)) == 1236
+    for other in (
+        by_gtid("a:1-3", **CONNECTOR),
+        by_gtid("a:1-5", **CONNECTOR),
+        by_position(file.name, file.end, **CONNECTOR),
+    ):
+        assert await scene.connect(other) is None
+    assert await scene.leader.forget_connector(f"server id {1 << 31}")
+    assert await scene.connect(ahead(kind, CONNECTOR)) is None
 
 
 async def test_a_statement_that_began_between_the_crash_and_the_refusal_is_no_lost_one(autojump_clock: object) -> None:
