@@ -710,24 +710,45 @@ def shared_binlog_name_error(name: str, former: str, renamed: str) -> MySQLError
     )
 
 
+def announced_name_error(name: str, former: str, renamed: str) -> MySQLError:
+    """Build error 1236 for the start of a file whose name a former source has announced for one that it never sent.
+
+    `former` is the file that came instead, or "" if that is purged, and `renamed` the later source's file.
+    """
+    before = f"use the name '{former}'" if former else "it needs purged files: take a new snapshot"
+    return fatal_dump_error(
+        f"The source has changed, and '{name}' may be a file of either server. If the reader has got to that file of "
+        f"the new source, use the name '{renamed}'. If it stopped at the end of the former source's log, {before}. "
+        "The position stays the same",
+        DumpStopReason.SHARED_NAME,
+    )
+
+
+def unchecked_offset_error(refusal: MySQLError) -> MySQLError:
+    """Build error 1105, after which a reader retries, for an offset that gets `refusal` if the source has it too."""
+    return internal_error(f"The relay could not ask its source about this offset; try again later. {refusal.message}")
+
+
 def renamed_binlog_error(error: MySQLError, name: str, renamed: str) -> MySQLError:
     """Extend `error`, which refuses an offset in the file `name`, by the relay's name for a later source's file."""
     text = f"{error.message}. If the offset comes from the new source, use the name '{renamed}' in place of '{name}'"
     return MySQLError(error.code, error.sqlstate, text, stop=error.stop)
 
 
-def skipped_start_error(name: str, position: int, end: int, end_name: str = "") -> MySQLError:
+def skipped_start_error(name: str, position: int, end: int, end_name: str, own_name: str) -> MySQLError:
     """Build error 1236 for a reader that stands before the place from which the relay has all of that server's log.
 
     That place is position `end` of the file `end_name`, or else of the reader's file, with which the relay began.
+    `own_name` is a name for the reader's file that means the relay's copy.
     """
     stop = None if end_name else DumpStopReason.BEFORE_START
     end_name = end_name or name
     of_file = "" if end_name == name else f" of {end_name}"
     return fatal_dump_error(
         f"The reader stands at position {position} of {name}, but the relay has that server's transactions only from "
-        f"position {end}{of_file} on. Let the reader catch up at that server first, or take a new snapshot. To go "
-        f"without the transactions between, go on at {end_name}, position {end}",
+        f"position {end}{of_file} on. Let the reader catch up at that server first, or take a new snapshot. If the "
+        f"offset comes from the relay, use the name '{own_name}'. To go without the transactions between, go on at "
+        f"{end_name}, position {end}",
         stop,
     )
 

@@ -9,8 +9,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, split_domain_server_key
 from kingbus.binlog.mariadb_order import last_sequence_by_server, mariadb_position_at_end
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.relay.served_rows import IndexedBatchMetadata, decode_cached_gtid_set
+from kingbus.relay.served_rows import IndexedBatchMetadata, ReadableBinlog, decode_cached_gtid_set
 from kingbus.relay.walk import BinlogFileBatchIterator
 
 ENTRIES: Final = 512
@@ -19,9 +18,7 @@ further round goes back eight times as far.
 """
 
 
-async def find_gtid_position_before(
-    log: ChannelBinlogReader, file: FileRow, position: int
-) -> MariadbGtidPosition | None:
+async def find_gtid_position_before(log: ReadableBinlog, file: FileRow, position: int) -> MariadbGtidPosition | None:
     """Return the MariaDB GTID position that corresponds to `position` in the binlog `file`: the last GTID of each
     domain among the transactions that begin before it.
 

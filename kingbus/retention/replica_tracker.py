@@ -14,7 +14,6 @@ import trio
 from kingbus import log
 from kingbus.beat import next_aligned_wakeup_time
 from kingbus.errors import KingbusError
-from kingbus.pb.record_pb2 import FileRow
 from kingbus.retention.connectors import Connector, choose_name
 from kingbus.retention.departures import REFUSAL_BINLOG_PURGED, ReplicaDisconnect
 from kingbus.retention.protocols import MemberRpcClient, PurgeableChannel, find_channel_by_number
@@ -105,24 +104,6 @@ class ReplicaTracker:
         nodes.
         """
         return self._needs.list_unforgotten_replicas()
-
-    def has_served(
-        self, reader: Connector | str, channel: int, file: FileRow, later: FileRow | None, *, now: float
-    ) -> bool:
-        """Return whether `reader` can have an offset in `file` from any node, and was not refused since.
-
-        `later` is the next source's first file, and `now` the Unix time. A server that has got there has left `file`
-        behind, whereas a connector's stored offset may lag. A connector may also draw a new server id at each start, so
-        one of its user counts too if that has been away in `file` since before the change.
-        """
-        self.record_connected_replica_positions()
-        known = [each for each in self._needs.list_unforgotten_replicas() if each.channel == channel]
-        served = [each for each in known if not each.dump_refusal_reason]
-        if isinstance(reader, str):
-            return any(each.replica == reader and (later is None or each.index < later.first_index) for each in served)
-        away = [each for each in served if later is None or each.seen_seconds_ago > now - later.first_received]
-        users = {each.last_dump.user for each in away if each.last_dump and each.index == file.first_index}
-        return reader.dump.user in users or any(reader.may_own(each.replica, each.last_dump) for each in served)
 
     def exchange_replica_table(self, theirs: object) -> object:
         """Merge another node's list of replicas and the binlog files that they need (`theirs`) into this node's list.

@@ -10,6 +10,7 @@ The names are computed from the list of all past file names, and are not stored.
 so the rule must never change.
 """
 
+import re
 from bisect import bisect_left
 from typing import Final, NamedTuple
 
@@ -189,6 +190,12 @@ def _format_renumbered_name(run: _RenumberedFileRange, name: str) -> str:
         if run.file_number_offset
         else name
     )
+
+
+def is_made_by_relay(name: str) -> bool:
+    """Return whether `name` has an epoch's prefix or a rising number, as it can if the source is another relay."""
+    is_renumbered = split_base_name_and_number(name)[1] >= FIRST_FILE_NUMBER_BLOCK * FILE_NUMBERS_PER_SOURCE_BLOCK
+    return is_renumbered or re.match(r"e[0-9]+-", name) is not None
 
 
 def get_next_file_name(name: str) -> str:

@@ -6,6 +6,7 @@ COM_BINLOG_DUMP_GTID.
 | `readers_log` | what names, positions and GTID sets mean to a reader; `start` has the answers |
 | `position_start`, `gtid_start`, `mariadb_start` | its rules for each kind of offset |
 | `file_heads`, `namesakes` | positions before a file's first transaction, and names that several sources have used |
+| `rivals` | whether an offset in such a file has two meanings |
 | `early_offsets` | the error for an offset before the relay's start |
 | `start_search` | the wait until an offset can be served |
 | `head_start`, `source_reports` | handling of replicas that are ahead of the relay |

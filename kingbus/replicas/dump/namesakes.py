@@ -1,11 +1,12 @@
-"""Handles a file name that more than one source has used.
+"""Finds the files that may give an offset a second meaning, because more than one source has used its file name.
 
 The relay serves the first file of a name under that name, and a later source's file, its *namesake*, under another. A
-reader that comes from the later source knows only the plain name, and must not get the earlier file for it. A reader
-that got the plain name from the relay must. This module does no I/O.
+reader that comes from the later source knows only the plain name, and so does one that has read the earlier file.
+Nothing in a request tells the two apart. This module does no I/O; `rivals` looks at the events.
 """
 
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from kingbus.binlog.header import FIRST_EVENT_POSITION
@@ -15,77 +16,112 @@ from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ReadOnlyChannelState
 from kingbus.replicas.dump.file_heads import is_in_head
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, refused
+from kingbus.replicas.dump.unreceived_files import get_previous_file
 from kingbus.state.gaps import follows_accepted_gap
-from kingbus.state.rising_names import split_base_name_and_number
+from kingbus.state.rising_names import get_next_file_name, split_base_name_and_number
 from kingbus.state.used_names import BinlogNameRange
 
 NEARBY_FILES: Final = 100
-"""A source is taken to have a file that the relay lacks if its number is this near to those that the relay has of it.
+"""A server that cannot show a file may have had it, if its number is this near to those that the relay has of it.
 A managed primary begins so many files in eight hours.
 """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Namesake:
-    """A later source's file with the requested name. `file` is None if the relay does not have it."""
+    """The file `name` of the source of `epoch`, which has it or may have it."""
 
-    file: FileRow | None
-    shown_name: str
+    name: str
+    epoch: int
+    is_at_source: bool
+    """Whether that server is still the source, and so can be asked."""
+    file: FileRow | None = None
+    """The relay's copy, if it has one."""
+    shown_name: str = ""
     """The name by which the reader can ask for it, or "" if it precedes all that the relay has of that source."""
-    begins_after_takeover: bool
+    is_nearby: bool = True
+    is_to_come: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RivalOffset:
-    """Says that the reader must get `refusal` if an event of `file` begins at its position."""
+    """Says that the reader must get `refusal` if its position is also one of `namesake`."""
 
-    file: FileRow
+    namesake: Namesake
+    refusal: DumpRefusedError
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Announcement:
+    """Says that the reader must get `refusal` if the former source's last file, `ordinal`, ends with a ROTATE event."""
+
+    ordinal: int
     refusal: DumpRefusedError
 
 
 def find_namesakes(request: DumpRequest, epoch: int, state: ReadOnlyChannelState) -> list[Namesake]:
-    """List the files with the requested name that sources after `epoch` have, or may have.
+    """List the files with the requested name that sources after `epoch` have, or may have: at most one for each.
 
     Those that the relay has come first, and among them the newest.
     """
     names, name = state.monotonic_file_names, request.file_name
-    used, held, nearby = names.used, [], []
+    used, held, lacking = names.used, dict[int, Namesake](), dict[int, Namesake]()
     for run, ordinal in zip(reversed(used.runs), reversed(used.first_ordinals), strict=True):
         if run.epoch <= epoch:
             break
-        if (offset := _find_offset_in_run(name, run)) is None:
+        offset = _find_offset_in_run(name, run)
+        if offset is None or offset >= run.length + NEARBY_FILES:
             continue
-        if 0 <= offset < run.length and (file := state.file(ordinal + offset)) is not None:
-            if file.served_name != name:
-                is_later = file.ordinal > 1 and used[used.name(file.ordinal - 1)] == file.epoch
-                held.append(
-                    Namesake(file=file, shown_name=request.get_shown_name(file), begins_after_takeover=is_later)
-                )
-            continue
-        begun = state.file(ordinal)
-        # The lower numbers are those of the same server if there has been no other, and usually after a gap.
-        may_be_same = len(state.source_uuids) == 1 or (begun is not None and follows_accepted_gap(begun))
-        if not (offset < 0 and may_be_same):
-            is_to_come = ordinal + run.length > used.count and offset > 0
-            shown = names.renumber_source_file_name(run.epoch, name) if is_to_come else ""
-            nearby.append(Namesake(file=None, shown_name=shown, begins_after_takeover=False))
-    return held + nearby
+        is_at_source = state.source is not None and state.source.epoch == run.epoch
+        found = partial(Namesake, name=name, epoch=run.epoch, is_at_source=is_at_source)
+        if 0 <= offset < run.length:
+            if (file := state.file(ordinal + offset)) is not None and file.served_name != name:
+                held.setdefault(run.epoch, found(file=file, shown_name=request.get_shown_name(file)))
+        elif offset > 0:
+            if is_at_source and ordinal + run.length > used.count:
+                lacking[run.epoch] = found(shown_name=names.renumber_source_file_name(run.epoch, name), is_to_come=True)
+        elif (is_at_source or offset >= -NEARBY_FILES) and not _may_be_same_server(run.epoch, state):
+            lacking.setdefault(run.epoch, found(is_nearby=offset >= -NEARBY_FILES))
+    return [*held.values(), *(each for each in lacking.values() if each.epoch not in held)]
 
 
-def check_name_is_meant(request: DumpRequest, file: FileRow, state: ReadOnlyChannelState) -> tuple[RivalOffset, ...]:
-    """Raise DumpRefusedError if the reader may mean a namesake of `file`. Return what only the events can decide."""
+def _may_be_same_server(epoch: int, state: ReadOnlyChannelState) -> bool:
+    """Return whether the files before `epoch` are those of the same server: if it is the only one, or after a gap."""
+    used = state.monotonic_file_names.used
+    first = state.file(next(at for run, at in zip(used.runs, used.first_ordinals, strict=True) if run.epoch == epoch))
+    return len(state.source_uuids) == 1 or (first is not None and follows_accepted_gap(first))
+
+
+def _find_offset_in_run(name: str, run: BinlogNameRange) -> int | None:
+    """Return how many files after the first of `run` the source's file `name` comes, or None for another base name."""
+    stem, number = split_base_name_and_number(name)
+    run_stem, first = split_base_name_and_number(run.first.removeprefix(f"e{run.epoch}-"))
+    return number - first if stem == run_stem else None
+
+
+def list_rivals(request: DumpRequest, file: FileRow, state: ReadOnlyChannelState) -> tuple[RivalOffset, ...]:
+    """Return the later sources' files that the reader may mean instead of `file`.
+
+    Raises DumpRefusedError if it may mean a former source's.
+    """
     if request.file_name != file.name or not request.may_come_from_source:
         return ()
     _check_no_former_source_had_name(request, file, state)
-    namesakes = [e for e in find_namesakes(request, file.epoch, state) if not _asks_for_all(request, file, e, state)]
-    if not namesakes or request.has_offset_from_relay(file):
-        return ()
-    former = f"e{file.epoch}-{file.name}"
-    if is_in_head(file, request.position):
-        raise _build_refusal(request, namesakes[0], former)
-    return tuple(
-        RivalOffset(file=each.file, refusal=_build_refusal(request, each, former)) for each in namesakes if each.file
-    )
+    return _build_rivals(request, find_namesakes(request, file.epoch, state), f"e{file.epoch}-{file.name}")
+
+
+def list_rivals_of_announced_name(
+    request: DumpRequest, following: FileRow, state: ReadOnlyChannelState
+) -> tuple[RivalOffset, ...]:
+    """Return the later sources' files with the name of one that never came. `following` came in its place."""
+    namesakes = find_namesakes(request, following.epoch - 1, state) if request.may_come_from_source else []
+    others = [each for each in namesakes if each.file != following or following.gaps]
+    return _build_rivals(request, others, request.get_unmistakable_name(following))
+
+
+def _build_rivals(request: DumpRequest, namesakes: list[Namesake], former: str) -> tuple[RivalOffset, ...]:
+    build = partial(errors.shared_binlog_name_error, request.file_name, former)
+    return tuple(RivalOffset(namesake=each, refusal=refused(build(each.shown_name))) for each in namesakes)
 
 
 def _check_no_former_source_had_name(request: DumpRequest, file: FileRow, state: ReadOnlyChannelState) -> None:
@@ -93,31 +129,31 @@ def _check_no_former_source_had_name(request: DumpRequest, file: FileRow, state:
     shown, used = request.get_shown_name(file), state.monotonic_file_names.used
     if shown == file.name:
         return
-    formers = [name for epoch in range(file.epoch) if (name := f"e{epoch}-{file.name}") in used]
-    is_nearby = any(_find_offset_in_run(file.name, run) is not None for run in used.runs if run.epoch < file.epoch)
-    if formers and not request.has_offset_from_relay(file):
+    if formers := [name for epoch in range(file.epoch) if (name := f"e{epoch}-{file.name}") in used]:
         raise refused(errors.shared_binlog_name_error(file.name, formers[-1], shown))
-    if is_nearby and is_in_head(file, request.position) and not request.has_offset_from_relay(file):
+    offsets = ((_find_offset_in_run(file.name, run), run.length) for run in used.runs if run.epoch < file.epoch)
+    is_nearby = any(at is not None and -NEARBY_FILES <= at < length + NEARBY_FILES for at, length in offsets)
+    if is_nearby and is_in_head(file, request.position):
         raise refused(errors.ambiguous_binlog_name_error(file.name, shown))
 
 
-def _find_offset_in_run(name: str, run: BinlogNameRange) -> int | None:
-    """Return how many files after the first of `run` the source's file `name` comes, or None if it is not nearby."""
-    stem, number = split_base_name_and_number(name)
-    run_stem, first = split_base_name_and_number(run.first.removeprefix(f"e{run.epoch}-"))
-    return number - first if stem == run_stem and -NEARBY_FILES <= number - first < run.length + NEARBY_FILES else None
+def find_announcement(request: DumpRequest, file: FileRow, state: ReadOnlyChannelState) -> Announcement | None:
+    """Look for a former source that may have announced the name of `file` for a file that it never sent.
 
-
-def check_announced_name_is_meant(request: DumpRequest, following: FileRow, state: ReadOnlyChannelState) -> None:
-    """Raise DumpRefusedError if a later source has the name of a file that never came, and the reader may mean that.
-
-    `following` is the file that came in its place.
+    A reader that stopped there has yet to get all files from that source's last one up to `file`.
     """
-    namesakes = find_namesakes(request, following.epoch - 1, state) if request.may_come_from_source else []
-    if not namesakes or (namesakes[0].file == following and not following.gaps):
-        return
-    if not request.has_offset_from_relay(state.file(following.ordinal - 1) or following):
-        raise _build_refusal(request, namesakes[0], request.get_shown_name(following))
+    if (request.file_name, request.position) != (file.name, FIRST_EVENT_POSITION) or not request.may_come_from_source:
+        return None
+    used = state.monotonic_file_names.used
+    for ordinal in used.first_ordinals:
+        last = get_previous_file(ordinal, state) if ordinal < file.ordinal else None
+        if last is None or get_next_file_name(last.name) != file.name or used[used.name(ordinal)] == last.epoch:
+            continue
+        following = state.file(ordinal)
+        former = request.get_unmistakable_name(following) if following is not None else ""
+        error = errors.announced_name_error(file.name, former, request.get_unmistakable_name(file))
+        return Announcement(ordinal=last.ordinal, refusal=refused(error))
+    return None
 
 
 def point_to_namesake(error: MySQLError, request: DumpRequest, epoch: int, state: ReadOnlyChannelState) -> MySQLError:
@@ -126,14 +162,3 @@ def point_to_namesake(error: MySQLError, request: DumpRequest, epoch: int, state
     if not namesakes or namesakes[0].file is None:
         return error
     return errors.renamed_binlog_error(error, request.file_name, namesakes[0].shown_name)
-
-
-def _asks_for_all(request: DumpRequest, file: FileRow, namesake: Namesake, state: ReadOnlyChannelState) -> bool:
-    """Return whether the offset is how a new reader asks for the whole log, rather than one in `namesake`."""
-    if state.file(file.ordinal - 1) is not None or not is_in_head(file, request.position):
-        return False
-    return request.position == FIRST_EVENT_POSITION or not (request.is_server or namesake.begins_after_takeover)
-
-
-def _build_refusal(request: DumpRequest, namesake: Namesake, former: str) -> DumpRefusedError:
-    return refused(errors.shared_binlog_name_error(request.file_name, former, namesake.shown_name))

@@ -12,14 +12,19 @@ from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ReadOnlyChannelState
 from kingbus.replicas.dump.early_offsets import explain_early_file
-from kingbus.replicas.dump.file_heads import find_skipped_start, is_from_mariadb, may_yet_skip_start
+from kingbus.replicas.dump.file_heads import find_skipped_start, may_yet_skip_start
 from kingbus.replicas.dump.gap_stops import (
     describe_file_start,
     error_for_file_in_gap,
     error_for_purged_file_before_gap,
     error_for_start_at_gap,
 )
-from kingbus.replicas.dump.namesakes import check_announced_name_is_meant, check_name_is_meant, point_to_namesake
+from kingbus.replicas.dump.namesakes import (
+    find_announcement,
+    list_rivals,
+    list_rivals_of_announced_name,
+    point_to_namesake,
+)
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, ReplicaAheadOfNodeError, refused
 from kingbus.replicas.dump.start import DumpStartPosition
 from kingbus.replicas.dump.unreceived_files import (
@@ -27,7 +32,7 @@ from kingbus.replicas.dump.unreceived_files import (
     find_file_after_unreceived,
 )
 from kingbus.state.contents import may_repeat_received_transactions
-from kingbus.state.rising_names import get_next_file_name
+from kingbus.state.rising_names import get_next_file_name, is_made_by_relay
 
 
 def find_start_at_name(request: DumpRequest, state: ReadOnlyChannelState) -> DumpStartPosition:
@@ -44,13 +49,23 @@ def find_start_at_name(request: DumpRequest, state: ReadOnlyChannelState) -> Dum
     if file is None:
         return _find_start_in_absent_file(request, state)
     try:
-        rivals = check_name_is_meant(request, file, state)
+        rivals = list_rivals(request, file, state)
+        if request.position == FIRST_EVENT_POSITION:
+            _check_nothing_later_is_skipped(request, file, state)
     except DumpRefusedError as refusal:
-        if request.position > FIRST_EVENT_POSITION or not request.is_connector or request.is_server:
-            raise
-        # Flink CDC hangs unless it gets a listed file's first event.
-        return DumpStartPosition(file=file, position=FIRST_EVENT_POSITION, refusal=refusal)
-    return replace(find_start_in_file(request, file, state), rivals=rivals)
+        return refuse_start(request, file, refusal)
+    begin = find_start_in_file(request, file, state)
+    return replace(begin, rivals=rivals, announcement=find_announcement(request, file, state))
+
+
+def refuse_start(request: DumpRequest, file: FileRow, refusal: DumpRefusedError) -> DumpStartPosition:
+    """Raise `refusal`, or return a start that sends it after the first event of `file`.
+
+    To locate a timestamp, Flink CDC reads the first event of each listed file, and hangs if that event never comes.
+    """
+    if request.position > FIRST_EVENT_POSITION or not request.is_connector or request.is_server:
+        raise refusal
+    return DumpStartPosition(file=file, position=FIRST_EVENT_POSITION, refusal=refusal)
 
 
 def _find_start_in_absent_file(request: DumpRequest, state: ReadOnlyChannelState) -> DumpStartPosition:
@@ -65,8 +80,10 @@ def _find_start_in_absent_file(request: DumpRequest, state: ReadOnlyChannelState
             unknown = explain_early_file(unknown, request.file_name, state)
         error = point_to_namesake(unknown, request, 0, state)
         raise ReplicaAheadOfNodeError(error) if error is unknown else refused(error)
-    check_announced_name_is_meant(request, found.file, state)
-    return DumpStartPosition(file=found.file, position=FIRST_EVENT_POSITION, replaces_announced_file=True)
+    rivals = list_rivals_of_announced_name(request, found.file, state)
+    return DumpStartPosition(
+        file=found.file, position=FIRST_EVENT_POSITION, replaces_announced_file=True, rivals=rivals
+    )
 
 
 def find_start_in_file(request: DumpRequest, file: FileRow, state: ReadOnlyChannelState) -> DumpStartPosition:
@@ -113,34 +130,35 @@ def _explain_unread_offset(error: MySQLError, request: DumpRequest, following: F
 def must_wait_for_skipped_start(request: DumpRequest, state: ReadOnlyChannelState, now: float) -> bool:
     """Return whether the offset cannot be judged until a new relay knows how much of its first file it skips."""
     file = state.find_file_by_name(request.file_name)
-    is_in_head = file is not None and FIRST_EVENT_POSITION < request.position <= file.end_position
-    return file is not None and is_in_head and not request.gtid_set and may_yet_skip_start(file, state, now)
+    if file is None or request.file_name != file.name or request.gtid_set or request.position > file.end_position:
+        return False
+    may_be_refused = request.position > FIRST_EVENT_POSITION or request.may_come_from_source
+    return may_be_refused and may_yet_skip_start(file, state, now)
 
 
 def _check_nothing_later_is_skipped(request: DumpRequest, file: FileRow, state: ReadOnlyChannelState) -> None:
-    """Refuse a source's offset in `file`, if the relay has skipped transactions of that source after it.
+    """Refuse an offset under a source's name for `file`, if the relay has skipped later transactions of that source.
 
-    Position 4 of a listed file is served, because that is how a new reader asks for all that there is.
+    A reader that got this offset at the source needs them. One that got it from the relay does not.
     """
     if request.gtid_set or request.file_name != file.name:
         return
-    shown = request.get_shown_name(file)
-    if request.position == FIRST_EVENT_POSITION and shown == file.name:
-        return
-    if file.ordinal == 1:
+    last = None
+    if file.ordinal > 1:
+        if request.may_come_from_source and not is_made_by_relay(file.name):
+            last = _find_end_of_overlap(file, state)
+        skipped = last.gaps[-1] if last is not None else None
+        if last is None or skipped is None or (last.ordinal, skipped.start) < (file.ordinal, request.position):
+            return
+    else:
         skipped = find_skipped_start(file)
         if skipped is None or request.position > skipped.start:
             return
-        # A heartbeat has moved the relay's own readers past the range. MariaDB's clients get none unless they ask.
-        if not (is_from_mariadb(file) and request.has_offset_from_relay(file)):
-            raise refused(errors.skipped_start_error(shown, request.position, skipped.end))
-        return
-    last = _find_end_of_overlap(file, state) if request.may_come_from_source else None
-    if last is None or (last.ordinal, last.gaps[-1].start) < (file.ordinal, request.position):
-        return
-    if not request.has_offset_from_relay(file):
-        end_name = request.get_shown_name(last)
-        raise refused(errors.skipped_start_error(shown, request.position, last.gaps[-1].end, end_name))
+        if request.position == FIRST_EVENT_POSITION and not request.may_come_from_source:
+            return
+    shown, own = request.get_shown_name(file), request.get_unmistakable_name(file)
+    end_name = request.get_shown_name(last) if last is not None else ""
+    raise refused(errors.skipped_start_error(shown, request.position, skipped.end, end_name, own))
 
 
 def _find_end_of_overlap(file: FileRow, state: ReadOnlyChannelState) -> FileRow | None:
@@ -184,14 +202,10 @@ def _decide_start_in_purged_range(request: DumpRequest, file: FileRow) -> DumpSt
         "snapshot, or start at that position to go without the changes before it"
     )
     refusal = refused(errors.fatal_dump_error(text))
-    if request.position > FIRST_EVENT_POSITION:
-        raise refusal
-    if not request.file_name:
+    if not request.file_name and request.position == FIRST_EVENT_POSITION:
         # The client named no file, so start at the oldest event that is still stored.
         return DumpStartPosition(file=file, position=file.cut_position)
-    # Send the binlog file's first event before the error. To locate a timestamp, Flink CDC reads the first event of
-    # each listed file, and hangs if that event never comes.
-    return DumpStartPosition(file=file, position=FIRST_EVENT_POSITION, refusal=refusal)
+    return refuse_start(request, file, refusal)
 
 
 def _adjust_position_for_gaps(request: DumpRequest, file: FileRow) -> int:

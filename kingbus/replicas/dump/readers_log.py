@@ -60,7 +60,10 @@ class ReadersLog:
         return find_start_in_file(request, state.files[0], state)
 
     def locate_for_statement(self, name: str, position: int) -> DumpStartPosition | None:
-        """Return where an offset in a statement leads, or None unless a new reader would get all that follows it."""
+        """Return where an offset in a statement leads, or None unless a new reader would get all that follows it.
+
+        The caller must still pass the result to `find_second_meaning`.
+        """
         position = max(position, FIRST_EVENT_POSITION)
         request = DumpRequest(kind="position", file_name=name, position=position, server_id=1)
         try:
@@ -79,10 +82,10 @@ class ReadersLog:
         file = state.file(state.visible.file)
         if file is None:
             return None
-        # The end of the file's head will be refused once the relay knows what it has skipped after it.
-        return self.get_name(file), FIRST_EVENT_POSITION if may_yet_skip_start(
-            file, state, now
-        ) else state.visible.position
+        if may_yet_skip_start(file, state, now):
+            # Under the source's name, the file's head will be refused once the relay knows what it has skipped.
+            return f"e{file.epoch}-{file.name}", FIRST_EVENT_POSITION
+        return self.get_name(file), state.visible.position
 
     def files(self) -> list[tuple[str, int]]:
         """Return the name and size of each file, the oldest first."""

@@ -1,9 +1,10 @@
 """Defines the request, the progress and the errors of a binlog dump, the stream of events to one replica."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
+from kingbus.binlog.event_starts import Finding, SourceSight
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError, ReplicaGtids, format_gtid
 from kingbus.binlog.header import FIRST_EVENT_POSITION, BytesLike
 from kingbus.binlog.mariadb_gtid import MalformedGtidPositionError, MariadbGtidPosition
@@ -29,8 +30,12 @@ where MySQL has an equivalent state.
 """
 
 
-def _knows_no_reader(_file: FileRow) -> bool:
-    return False
+type LookAtSource = Callable[[int, str, int], Awaitable[SourceSight]]
+"""Returns what the source of an epoch has at a position of one of its files."""
+
+
+async def look_at_no_source(_epoch: int, _name: str, _position: int) -> SourceSight:
+    return SourceSight(Finding.UNKNOWN)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,16 +94,17 @@ class DumpRequest:
     """
     is_connector: bool = False
     """Whether the user has `--queries-as` or `--tables`."""
-    has_offset_from_relay: Callable[[FileRow], bool] = _knows_no_reader
-    """Tells whether the relay has reason to think that this reader got its offset in that file from the relay."""
+    look_at_source: LookAtSource = look_at_no_source
 
     @property
     def may_come_from_source(self) -> bool:
         """Whether the offset may be one that a source has given out, and that means something else at the relay.
 
-        A download names the relay's files, and so does a recovery. Another relay compares the files itself.
+        A download of whole files names the relay's, and so does a recovery. Another relay compares the files itself.
         """
-        return not (self._is_download or self.gtid_set or self._is_relay) and self.end is None
+        wants_file = self._is_download and self.position == FIRST_EVENT_POSITION
+        is_kingbus = self._is_relay or self.program is ClientProgram.KINGBUS
+        return not (wants_file or self.gtid_set or is_kingbus) and self.end is None
 
     @property
     def is_library(self) -> bool:
@@ -126,6 +132,11 @@ class DumpRequest:
     def get_shown_name(self, file: FileRow) -> str:
         """Return the name under which this client sees `file`."""
         return file.served_name if self.rising_names is None else self.rising_names().get_renumbered_name(file)
+
+    def get_unmistakable_name(self, file: FileRow) -> str:
+        """Return a name for `file` that the relay accepts from this client, and that no server uses."""
+        shown = self.get_shown_name(file)
+        return f"e{file.epoch}-{shown}" if shown == file.name else shown
 
     def select_needless_gtids(self, state: StateWithCopies) -> GtidSet:
         """Return the given-up and waived GTIDs that this reader goes on without."""

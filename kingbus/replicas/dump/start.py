@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.replicas.dump.namesakes import RivalOffset
+from kingbus.replicas.dump.namesakes import Announcement, RivalOffset
 from kingbus.replicas.dump.request import DumpRefusedError
 
 
@@ -46,10 +46,10 @@ class DumpStartPosition:
     replaces_announced_file: bool = False
     """Whether the replica asked for the start of a file that never came, in whose place `file` continues the log."""
     refusal: DumpRefusedError | None = None
-    """An error to send right after the opening ROTATE and FORMAT_DESCRIPTION events, or None. It is used when a CDC
-    connector opens a binlog file whose beginning is purged.
-    """
+    """An error to send right after the opening ROTATE and FORMAT_DESCRIPTION events; see `refuse_start`."""
     completed_gtids: GtidSet | None = None
     """All that a connector has, if that is more than the GTID set in its request."""
     rivals: tuple[RivalOffset, ...] = ()
     """Other files that the reader may mean."""
+    announcement: Announcement | None = None
+    """A former source's file that the reader may mean, although it never came."""

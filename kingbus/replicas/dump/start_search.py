@@ -24,15 +24,12 @@ from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.command_pb2 import AheadReader
 from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.served_rows import (
-    PurgedWhileReadingError,
-    ReadableBinlog,
-)
+from kingbus.relay.served_rows import ReadableBinlog
 from kingbus.replicas.dump.ahead_gate import AheadReaderGate
 from kingbus.replicas.dump.head_start import CLOCK_TOLERANCE_SECONDS, AheadReplicaTracker, GtidArrivalForecast
 from kingbus.replicas.dump.late_arrivals import find_transaction
 from kingbus.replicas.dump.output import DumpOutput, DumpSink
-from kingbus.replicas.dump.position_start import error_for_position_in_gap
+from kingbus.replicas.dump.position_start import error_for_position_in_gap, refuse_start
 from kingbus.replicas.dump.request import (
     STATE_CATCHING_UP,
     STATE_WAITING_FOR_FIRST_FILE,
@@ -41,6 +38,7 @@ from kingbus.replicas.dump.request import (
     DumpRequest,
     refused,
 )
+from kingbus.replicas.dump.rivals import find_second_meaning, is_event_start, read_last_event_type
 from kingbus.replicas.dump.same_server import error_for_duplicate_identity
 from kingbus.replicas.dump.session import DumpSession
 from kingbus.replicas.dump.source_reports import SourceReportCache, SourceStateReport
@@ -412,12 +410,11 @@ class DumpStartFinder:
             raise refused(
                 errors.unannounced_file_error(self._request.file_name, self._request.get_shown_name(begin.file))
             )
-        for rival in begin.rivals:
-            if await self._is_event_start(rival.file, begin.position):
-                raise rival.refusal
-        if not begin.gap_corrected_position or await self._is_event_start(begin.file, begin.position):
+        if second := await find_second_meaning(self._relay, begin, self._request.look_at_source):
+            return refuse_start(self._request, begin.file, second)
+        if not begin.gap_corrected_position or await is_event_start(self._relay, begin.file, begin.position):
             return begin
-        if await self._is_event_start(begin.file, begin.gap_corrected_position):
+        if await is_event_start(self._relay, begin.file, begin.gap_corrected_position):
             return replace(begin, position=begin.gap_corrected_position)
         refusal = error_for_position_in_gap(self._request, begin.file)
         if refusal is not None:
@@ -427,28 +424,8 @@ class DumpStartFinder:
     async def _lacks_end_of_previous_file(self, file: FileRow) -> bool:
         """Return whether the file before `file` is known to end without the event with which its server closed it."""
         previous = self._relay.state.file(file.ordinal - 1)
-        with suppress(PurgedWhileReadingError):
-            row = previous and await self._relay.find_row(previous, previous.end_position - 1)
-            if previous and row and row.batch_row.end_position == previous.end_position:
-                last = (await self._relay.read_batch(row)).event_types[row.batch_row.packets - 1]
-                return int(last) not in {EventType.ROTATE, EventType.STOP}
-        return False
-
-    async def _is_event_start(self, file: FileRow, position: int) -> bool:
-        """Return whether `position` is a valid start position in the binlog `file`: an event begins there, or the next
-        event to arrive will.
-        """
-        try:
-            row = await self._relay.find_row(file, position)
-            if row is None:
-                return False
-            if position >= row.batch_row.end_position:
-                return position in {row.batch_row.end_position, *(gap.end for gap in file.gaps)}
-            batch = await self._relay.read_outline(row)
-        except PurgedWhileReadingError:
-            # The binlog file was just purged; the replica gets that error when streaming starts.
-            return False
-        return batch.find_packet_at_position(position) is not None
+        last = None if previous is None else await read_last_event_type(self._relay, previous)
+        return last not in {EventType.ROTATE, EventType.STOP, None}
 
     async def _catch_up(self, node: LinearizableReadNode, seconds_max: float) -> bool:
         """Wait until this node has applied all Raft log entries that the leader has committed.

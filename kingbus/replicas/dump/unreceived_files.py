@@ -32,7 +32,7 @@ def find_file_after_unreceived(name: str, state: ReadOnlyChannelState) -> FileAf
         is_at_place = by_position or file.follows_gap or 0 < first_epoch <= file.epoch
         if not (is_at_place or file.missing_before):
             continue
-        last = _get_previous_file(file, state)
+        last = get_previous_file(file.ordinal, state)
         if last is None or (last.epoch, get_next_file_name(last.name)) == (file.epoch, file.name):
             continue
         # With GTIDs the plain name may still be given to a file, if the source's numbers have yet to reach it.
@@ -55,15 +55,15 @@ def find_file_after_unread_end(name: str, state: ReadOnlyChannelState) -> FileRo
     if names.served_name(name) in names.used:
         return None
     for file in reversed(state.files):
-        last = _get_previous_file(file, state)
+        last = get_previous_file(file.ordinal, state)
         if last is not None and last.epoch != file.epoch and _is_later(name, names.get_renumbered_name(last)):
             return file if _is_later(names.get_renumbered_name(file), name) else None
     return None
 
 
-def _get_previous_file(file: FileRow, state: ReadOnlyChannelState) -> FileRow | None:
-    """Return the file before `file`. If that one is purged, the result has only its names and epoch."""
-    ordinal, used = file.ordinal - 1, state.monotonic_file_names.used
+def get_previous_file(following: int, state: ReadOnlyChannelState) -> FileRow | None:
+    """Return the file before the file `following`. If it is purged, the result has only its names and epoch."""
+    ordinal, used = following - 1, state.monotonic_file_names.used
     stored = state.file(ordinal)
     if stored is not None or not ordinal:
         return stored

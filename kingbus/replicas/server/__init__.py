@@ -7,6 +7,5 @@
 | `dump_command` | converting COM_BINLOG_DUMP into a request |
 | `session_rights` | ending sessions whose user account has changed |
 | `filter_record` | recording that a replica reads with a table filter |
-| `given_offsets` | the offsets that this node has given out |
 | `served_properties`, `certificate` | the variables and TLS certificate that clients see |
 """

@@ -34,8 +34,9 @@ from kingbus.relay.gtid_position import find_gtid_position_before
 from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.relay.served_rows import PurgedWhileReadingError, ReadOnlyChannelState
 from kingbus.replicas.dump.readers_log import ReadersLog
+from kingbus.replicas.dump.request import LookAtSource, look_at_no_source
+from kingbus.replicas.dump.rivals import find_second_meaning
 from kingbus.replicas.nodes.distribution import ReplicaBalancer
-from kingbus.replicas.server.given_offsets import GivenOffsets
 from kingbus.servers.server_info import FILE_POSITION_MODE
 from kingbus.servers.session_plan import address_to_report_to_source
 from kingbus.sql.administration import ClusterAdministration, SqlWarningNote
@@ -227,7 +228,7 @@ class ClientVisibleProperties(ClusterServerIdentity):
         changes. It is set for CDC connectors, and without GTIDs for every client.
         """
         self.is_for_connector = False
-        self.given_offsets = GivenOffsets()
+        self.look_at_source: LookAtSource = look_at_no_source
         self.is_closed_at_source: Callable[[FileRow], bool] = lambda _: False
 
     def with_renumbered_file_names(self) -> ClientVisibleProperties:
@@ -270,10 +271,6 @@ class ClientVisibleProperties(ClusterServerIdentity):
 
     def _served_state(self) -> ReadOnlyChannelState:
         return self._state() if self.before is None else self.before.state
-
-    def note_given_offset(self, name: str, position: int) -> None:
-        """Remember that this client was told of that offset."""
-        self.given_offsets.add(name, position, to_connector=self.is_for_connector)
 
     def _listener_address(self) -> Address | None:
         own, advertised = self._listening(), self._advertised()
@@ -408,7 +405,7 @@ class ClientVisibleProperties(ClusterServerIdentity):
         stored event begins there, or if that position would not lead to the same transactions.
         """
         begin = ReadersLog(self._state(), self.rising_names).locate_for_statement(file, position)
-        if begin is None:
+        if begin is None or await find_second_meaning(self._relay, begin, self.look_at_source):
             return None
         try:
             found = await find_gtid_position_before(self._relay, begin.file, begin.position)
@@ -448,9 +445,7 @@ class ClientVisibleProperties(ClusterServerIdentity):
         """Return the file and position at which the last complete, committed transaction ends, or None if there is no
         file.
         """
-        if (end := self.log.end(now=time.time())) is not None:
-            self.note_given_offset(*end)
-        return end
+        return self.log.end(now=time.time())
 
     def bytes_until_purge(self, file: str) -> int | None:
         """Return how many more binlog bytes the relay can receive before it must purge the binlog `file`, or None if

@@ -11,6 +11,7 @@
 | `demotion` | what to do about a source that has become read-only |
 | `login_check` | whether the source would accept the next login |
 | `restarts` | whether the source has restarted, or been replaced, since it was verified |
+| `offset_probe` | whether a reader's offset is also one of the source's |
 | `hangs` | how long commits hung while the relay was away |
 | `lapses` | how many commits were confirmed without semi-sync |
 | `stalls`, `safety` | whether commits wait, and whether the confirmed ones are in the relay |

@@ -79,7 +79,8 @@ def test_offset_before_the_relays_start_is_refused_with_the_way_on(world, instal
     named = re.search(r"go on at (\S+), position (\d+)", error)
     assert named, error
     assert read(scene, (named[1], int(named[2])), server_id=78) == read(scene, start, server_id=79) == [3]
-    assert read(scene, (early[0], 4), server_id=80) == [3]
+    assert named[0] in read(scene, (early[0], 4), server_id=80)
+    assert read(scene, server_id=80) == read(scene, (f"e1-{early[0]}", 4), server_id=80) == [3]
     if installation.name == MARIADB:
         question = "SELECT BINLOG_GTID_POS('{}', {})".format
         with scene.connect_plainly() as client:
@@ -88,36 +89,83 @@ def test_offset_before_the_relays_start_is_refused_with_the_way_on(world, instal
             assert rows(client, question(*start)) == list(source.execute(question(*start)))
 
 
-def test_name_that_both_servers_have_used_needs_a_known_reader_or_the_name_in_the_error(world):
-    scene = make_scene(world, release(MYSQL_80))
+@pytest.mark.parametrize("is_mariadb", [False, pytest.param(True, marks=pytest.mark.thorough)])
+def test_offset_in_a_name_of_both_servers_is_refused_only_if_both_have_an_event_there(world, is_mariadb):
+    scene = make_scene(world, mariadb() if is_mariadb else release(MYSQL_80))
     blue, green = scene.source, start_green(world, scene.source)
-    blue.execute("FLUSH BINARY LOGS")
-    at_blue = blue.binlog_position()
     insert(blue, 3)
-    scene.wait_relayed()
-    assert read(scene, at_blue, server_id=1001) == [3]
-    scene.create_user("other")
+    green.wait_for_gtids(blue.gtid_executed())
+    # Both servers begin a file of the same name, blue one order later. The relay skips green's copies of the orders.
+    green.execute("FLUSH BINARY LOGS")
+    insert(blue, 4)
     blue.execute("FLUSH BINARY LOGS")
-    given_out = ask(scene, "SHOW MASTER STATUS")[:2]
+    name = blue.binlog_position()[0]
+    insert(blue, 5)
+    green.wait_for_gtids(blue.gtid_executed())
+    assert green.binlog_position()[0] == name
+    blue.execute("FLUSH BINARY LOGS")
+    only_blues = blue.binlog_position()[0], 4
+    scene.wait_relayed()
+    at_blue, at_green = (
+        {row[1] for row in each.execute(f"SHOW BINLOG EVENTS IN '{name}'")[2:]} for each in (blue, green)
+    )
+    blue.kill9()
+    promote(green)
+    scene.command("source", "failover", "--to", address(green), "--wait", "50s")
+    insert(green, 6)
+    scene.wait_relayed(green)
+
+    answers = {each: read(scene, (name, each)) for each in at_blue}
+
+    assert {each for each, answer in answers.items() if "either server" in answer} == at_blue & at_green
+    assert all(answers[each][-1] == 6 for each in at_blue - at_green)
+    assert read(scene, only_blues) == [6]
+
+
+@pytest.mark.thorough
+def test_offset_at_which_two_mariadb_servers_have_the_same_transactions_is_served(world):
+    scene = make_scene(world, mariadb())
+    blue, green = scene.source, start_green(world, scene.source)
+    for server in blue, green:
+        server.execute("FLUSH BINARY LOGS")
+    insert(blue, 3)
+    green.wait_for_gtids(blue.gtid_executed())
+    offset = blue.binlog_position()
+    assert green.binlog_position() == offset
     insert(blue, 4)
     green.wait_for_gtids(blue.gtid_executed())
     scene.wait_relayed()
-    assert read(scene, at_blue, server_id=1001) == [3, 4]
+    blue.kill9()
+    promote(green)
+    scene.command("source", "failover", "--to", address(green), "--wait", "50s")
+    insert(green, 5)
+    scene.wait_relayed(green)
+
+    assert read(scene, offset) == [4, 5]
+
+
+def test_start_of_a_name_of_both_servers_is_refused_to_a_known_reader_too_and_both_ways_on_work(world):
+    scene = make_scene(world, release(MYSQL_80))
+    blue, green = scene.source, start_green(world, scene.source)
+    blue.execute("FLUSH BINARY LOGS")
+    scene.wait_relayed()
+    shared = ask(scene, "SHOW MASTER STATUS")[0], 4
+    insert(blue, 3)
+    green.wait_for_gtids(blue.gtid_executed())
+    scene.wait_relayed()
+    assert read(scene, shared) == [3]
     blue.kill9()
     promote(green)
     scene.command("source", "failover", "--to", address(green), "--wait", "50s")
     green.execute("FLUSH BINARY LOGS")
-    at_green = green.binlog_position()
-    insert(green, 5)
+    insert(green, 4)
     scene.wait_relayed(green)
-    assert at_green[0] == at_blue[0]
+    assert green.binlog_position()[0] == shared[0]
 
-    new, former = re.findall(r"use the name '(\S+)'", read(scene, (at_green[0], 4), server_id=1002))
+    new, former = re.findall(r"use the name '(\S+)'", read(scene, shared))
 
-    assert read(scene, (new, at_green[1]), server_id=1002) == [5]
-    assert read(scene, (former, at_blue[1]), server_id=1003) == [3, 4, 5]
-    assert read(scene, at_blue, server_id=1001) == [3, 4, 5]
-    assert read(scene, given_out, server_id=1004) == [4, 5]
+    assert (read(scene, (new, 4)), read(scene, (former, 4))) == ([4], [3, 4])
+    assert read(scene)[-2:] == [3, 4]
 
 
 def test_status_keeps_the_gtids_that_were_given_up(world):

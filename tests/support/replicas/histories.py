@@ -8,7 +8,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from uuid import UUID
 
+from kingbus.binlog.event_starts import Finding, SourceSight
 from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.header import EventHeader
 from kingbus.pb.command_pb2 import (
     AcceptGap,
     Command,
@@ -67,7 +69,7 @@ class Server:
     has_gtids: bool = False
 
     def begin_file(self, number: int) -> None:
-        file = BinlogFile(f"binlog.{number:06}", self.uuid, self.executed.copy())
+        file = BinlogFile(f"binlog.{number:06}", self.uuid, self.executed.copy(), server_id=self.uuid[-1])
         if self.files:
             self.files[-1].rotate(file.name)
         self.files.append(file)
@@ -121,6 +123,16 @@ class History:
     @property
     def source(self) -> Server:
         return self.servers[-1]
+
+    async def look_at_source(self, epoch: int, name: str, position: int) -> SourceSight:
+        """Answer as the present source would."""
+        assert epoch == self._epoch
+        file = next((each for each in self.source.files if each.name == name), None)
+        if file is None:
+            return SourceSight(Finding.NO_FILE)
+        is_start = position in {file.end, *(event.start for event in file.events)}
+        origin = EventHeader.decode(file.events[0].data).timestamp, file.server_id
+        return SourceSight(Finding.EVENT if is_start else Finding.NO_EVENT, origin, file.previous)
 
     def play(self, count: int) -> Iterator[None]:
         """Take so many steps, and yield whenever the relay has all that its source has."""

@@ -112,6 +112,8 @@ def test_position_dump_sends_every_event_from_the_requested_position(
     row = feed.node.relay.state.files[at]
     positions = [event.start for event in events] + [row.end_position]
     position = data.draw(st.sampled_from(positions))
+    # A source's own name for the file may mean another server's too.
+    name = f"e{row.epoch}-{name}" if name == row.name else name
     request = DumpRequest(kind="position", file_name=name, position=position, non_blocking=True, checksum="CRC32")
 
     replica = trio.run(feed.node.dump, request)

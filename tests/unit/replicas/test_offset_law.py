@@ -1,7 +1,8 @@
 """The law of offsets, over random histories.
 
 An offset that the relay or one of its sources has given out leads to exactly the transactions after it, or is refused.
-An offset that a reader has built from the relay's stream keeps working as long as the relay has what follows.
+An offset that a reader has built from the relay's stream keeps working as long as the relay has what follows. Only if
+it may also be one of a source, the reader has to take another name for the file, which the error gives.
 """
 
 import re
@@ -18,7 +19,7 @@ from kingbus.replicas.dump.request import DumpRequest
 from kingbus.state.gaps import follows_accepted_gap
 from tests.support.relay_logs import GTID, ROTATE, XID
 from tests.support.relay_node import HEARTBEATS, Replica, by_position
-from tests.support.replicas.histories import History, Offset, Server
+from tests.support.replicas.histories import History, Offset
 
 histories = given(st.integers(0, 1 << 32), st.integers(1, 9))
 many = settings(max_examples=60, derandomize=True, deadline=None)
@@ -35,15 +36,23 @@ def connector(history: History, name: str = "", position: int = 4, gtids: GtidSe
     """Build the request of a connector whose user sees rising names."""
     state = history.node.relay.state
     request = by_position(name, position, server_id=77, rising_names=lambda: state.monotonic_file_names)
+    request = replace(request, look_at_source=history.look_at_source)
     return replace(request, is_connector=True, kind="position" if gtids is None else "gtid", gtid_set=gtids)
-
-
-def known(request: DumpRequest) -> DumpRequest:
-    return replace(request, has_offset_from_relay=lambda _: True)
 
 
 def dump(history: History, request: DumpRequest) -> Replica:
     return trio.run(history.node.dump, request)
+
+
+def follow_way_on(history: History, request: DumpRequest) -> DumpRequest:
+    """Return the request with the name that an error gives for an offset from the relay, or unchanged."""
+    refusal = dump(history, request).refusal
+    named = re.search(r"from the relay, use the name '(\S+)'", refusal.message) if refusal else None
+    if named is None:
+        return request
+    is_shared = any(each.files[-1].name >= request.file_name for each in history.servers[1:])
+    assert is_shared or history.steps[1] == "from now", (request, history.steps)
+    return replace(request, file_name=named[1])
 
 
 def serials(replica: Replica) -> list[int]:
@@ -97,7 +106,7 @@ def follow(seed: int, steps: int) -> tuple[History, list[tuple[Offset, int]], li
         if given_out:
             last = given_out[-1][0]
             streamed += list_stream_offsets(
-                dump(history, known(connector(history, last.name, last.position))), last.before
+                dump(history, follow_way_on(history, connector(history, last.name, last.position))), last.before
             )
         # By position, the relay's status shows no GTID set.
         shown = GtidSet() if history.by_position else state.executed.copy()
@@ -112,8 +121,6 @@ def test_position_of_a_source_leads_to_what_follows_it_or_is_refused(seed: int, 
     state = history.node.relay.state
     for server in history.servers:
         for offset in server.offsets:
-            if is_indistinguishable(history, server, offset):
-                continue
             replica = check(history, connector(history, offset.name, offset.position), offset.before)
             if replica.refusal is None or server not in (history.servers[0], history.source):
                 continue
@@ -127,21 +134,6 @@ def test_position_of_a_source_leads_to_what_follows_it_or_is_refused(seed: int, 
 def is_skipped(history: History, name: str, offset: Offset) -> bool:
     file = history.node.relay.state.find_file_by_name(name)
     return file is not None and any(offset.position <= gap.start for gap in file.gaps)
-
-
-def is_indistinguishable(history: History, server: Server, offset: Offset) -> bool:
-    """Return whether the offset is one of those that docs/limits.md names."""
-    state = history.node.relay.state
-    file = state.find_file_by_name(offset.name)
-    if file is None:
-        return False
-    if offset.is_in_head:
-        return file is state.files[0] and (offset.position == 4 or server is not history.servers[0])
-    # The relay cannot see that an event begins at this position of a later server's file, if it lacks that part.
-    own = [each for each in state.files if each.name == offset.name and history.sources[each.epoch] is server]
-    own = [each for each in own if offset.position <= each.end_position]
-    has_it = any(not any(gap.start < offset.position < gap.end for gap in each.gaps) for each in own)
-    return history.sources[file.epoch] is not server and not has_it
 
 
 @many
@@ -158,7 +150,9 @@ def test_gtid_set_of_a_source_leads_to_what_follows_it_or_is_refused(seed: int, 
 def test_offset_of_the_relays_status_works_as_long_as_the_relay_has_what_follows(seed: int, steps: int) -> None:
     history, given_out, _ = follow(seed, steps)
     for offset, ordinal in given_out:
-        replica = check(history, known(connector(history, offset.name, offset.position)), offset.before)
+        replica = check(
+            history, follow_way_on(history, connector(history, offset.name, offset.position)), offset.before
+        )
         assert replica.finished or not has_all_after(history, ordinal), (offset, history.steps)
         check(history, connector(history, offset.name, offset.position), offset.before)
         if offset.gtids and not history.by_position:
@@ -172,7 +166,9 @@ def test_offset_from_the_relays_stream_works_as_long_as_the_relay_has_what_follo
     history, _, streamed = follow(seed, steps)
     state = history.node.relay.state
     for offset in streamed:
-        replica = check(history, known(connector(history, offset.name, offset.position)), offset.before)
+        replica = check(
+            history, follow_way_on(history, connector(history, offset.name, offset.position)), offset.before
+        )
         file = state.find_file_by_name(offset.name)
         assert replica.finished or file is None or not has_all_after(history, file.ordinal), offset
 

@@ -1,10 +1,12 @@
 """Single offsets at the edges of what the reader's log allows. `test_offset_law` has the rule."""
 
+import re
 from dataclasses import replace
 from functools import partial
 
 import pytest
 
+from kingbus.binlog.event_starts import Finding, SourceSight
 from kingbus.mysql.errors import MySQLError
 from kingbus.mysql.programs import ClientProgram
 from kingbus.replicas.dump.file_heads import SKIP_SECONDS_MAX
@@ -13,7 +15,7 @@ from kingbus.replicas.dump.readers_log import ReadersLog
 from kingbus.replicas.dump.source_reports import SourceStateReport
 from kingbus.replicas.dump.start import DumpStartPosition, WaitForFirstFile
 from kingbus.sql.binlog_events import collect_event_rows, open_binlog_events
-from tests.support.relay_logs import UUID_B, BinlogFile, binlog, gtids, packets_of
+from tests.support.relay_logs import UUID_A, UUID_B, BinlogFile, binlog, gtids, packets_of
 from tests.support.relay_node import RelayNode, by_position
 from tests.support.replicas.places import file_of, go_on
 
@@ -27,7 +29,10 @@ def test_offset_in_a_new_relays_head_waits_only_while_a_skip_can_come(age, answe
     log = ReadersLog(node.relay.state)
 
     assert isinstance(log.locate(by_position(file.name, head), caught_up=True, now=5000 + age), answer)
-    assert log.end(5000 + age) == (file.name, 4 if answer is WaitForFirstFile else head)
+    assert log.end(5000 + age) == ((f"e1-{file.name}", 4) if answer is WaitForFirstFile else (file.name, head))
+    assert isinstance(
+        log.locate(by_position(*log.end(5000 + age), server_id=7), caught_up=True, now=5000 + age), DumpStartPosition
+    )
 
 
 @pytest.mark.parametrize(
@@ -100,22 +105,88 @@ def switch_after_early_statement() -> tuple[RelayNode, BinlogFile, BinlogFile]:
     return node, first, second
 
 
-@pytest.mark.parametrize("events_read", [2, 6, 10, 11])
-async def test_new_sources_offset_before_a_skipped_part_of_any_file_is_refused_unless_the_reader_is_known(events_read):
+@pytest.mark.parametrize("events_read", [0, 2, 6, 10, 11])
+async def test_new_sources_offset_before_a_skipped_part_of_any_file_is_refused_with_both_ways_on(events_read):
     node, first, second = switch_after_early_statement()
-    request = by_position(first.name, first.events[events_read - 1].end, server_id=7)
+    request = by_position(first.name, first.events[events_read - 1].end if events_read else 4, server_id=7)
     way_on = second.events[5].end
 
     refused = await node.dump(request)
 
     assert refused.refusal.message.endswith(f"go on at {second.name}, position {way_on}")
     assert (await node.dump(replace(request, file_name=second.name, position=way_on))).finished
-    assert (await node.dump(replace(request, has_offset_from_relay=lambda _: True))).finished
+    assert "use the name 'e2-green.000001'" in refused.refusal.message
+    assert (await node.dump(replace(request, file_name="e2-green.000001"))).finished
 
 
-async def test_new_reader_passes_a_new_sources_skipped_parts_from_the_former_source_or_a_files_start():
+async def test_former_sources_offsets_and_a_download_pass_a_new_sources_skipped_parts():
     node, first, _ = switch_after_early_statement()
     blue = node.relay.state.files[0]
 
-    for offset in (blue.name, blue.end_position), (first.name, 4):
+    for offset in ("", 4), (blue.name, 4), (blue.name, blue.end_position):
         assert (await node.dump(by_position(*offset, server_id=7))).finished
+    assert (await node.dump(by_position(first.name, server_id=7, program=ClientProgram.MYSQLBINLOG))).finished
+
+
+async def test_start_of_a_first_file_that_the_relay_has_in_part_is_refused_unless_the_reader_names_no_file():
+    node, file = RelayNode(), binlog(1, range(1, 4))
+    node.session(start_set=gtids("a:1-2"))
+    node.batch(file, packets_of(file.events[:2]))
+    node.batch(file, packets_of(file.events[10:]), gap_before=file.events[10].start - file.events[1].end)
+
+    refused = await node.dump(by_position(file.name, server_id=7))
+
+    assert refused.refusal.message.endswith(f"go on at {file.name}, position {file.events[10].start}")
+    for offset in ("", 4), (f"e1-{file.name}", 4), (file.name, file.events[10].start):
+        assert (await node.dump(by_position(*offset, server_id=7))).stored[-1] == file.events[-1].data
+
+
+@pytest.mark.parametrize("is_announced", [True, False])
+async def test_start_of_a_file_that_the_former_source_announced_is_not_taken_for_the_new_sources(is_announced):
+    node, blue = RelayNode(), BinlogFile("binlog.000003", UUID_A, gtids(""))
+    blue.transaction(1)
+    if is_announced:
+        blue.rotate("binlog.000004")
+    node.hold(blue)
+    node.session(epoch=2, uuid=UUID_B)
+    for number in 3, 4:
+        green = BinlogFile(f"binlog.00000{number}", UUID_B, gtids("a:1" if number == 3 else "a:1,b:1"))
+        green.transaction(number - 2)
+        green.rotate(f"binlog.00000{number + 1}")
+        node.hold(green)
+
+    reader = await node.dump(by_position("binlog.000004", server_id=7))
+
+    assert reader.finished != is_announced
+    assert (await node.dump(by_position("binlog.000004", green.events[1].end, server_id=7))).finished
+    if is_announced:
+        assert re.findall(r"use the name '(\S+)'", reader.refusal.message) == ["e2-binlog.000004", "e2-binlog.000003"]
+
+
+@pytest.mark.parametrize(
+    ("number", "is_in_head", "finding", "code"),
+    [
+        (1, False, Finding.EVENT, 1236),
+        (1, False, Finding.NO_EVENT, None),
+        (1, False, Finding.NO_FILE, None),
+        (1, False, Finding.UNKNOWN, 1105),
+        (1, True, Finding.NO_FILE, 1236),
+        (5, True, Finding.NO_FILE, None),
+        (5, True, Finding.EVENT, 1236),
+    ],
+)
+async def test_source_decides_about_a_file_of_its_own_that_the_relay_lacks(number, is_in_head, finding, code):
+    node, blue = RelayNode(), file_of(number, 1)
+    node.hold(blue)
+    node.session(epoch=2, uuid=UUID_B)
+    node.hold(BinlogFile("binlog.000003", UUID_B, node.relay.state.executed.copy()))
+    position = blue.events[1].end if is_in_head else blue.end
+
+    async def look(*offset):
+        assert offset == (2, blue.name, position)
+        return SourceSight(finding)
+
+    reader = await node.dump(by_position(blue.name, position, server_id=7, look_at_source=look))
+
+    assert (reader.refusal and reader.refusal.code) == code
+    assert (await node.dump(by_position(f"e1-{blue.name}", position, server_id=7))).finished
