@@ -521,10 +521,6 @@ class ConnectionRegistry:
             if (connector := dump.connector) is not None and not connector.is_replaced:
                 yield AttachedConnector(connector, _replica_host(connection), dump.progress.file)
 
-    def find_reader(self, progress: DumpProgress) -> Connector | str:
-        """Return what `recognize_reader` has made of the dump that reports to `progress`."""
-        return next((each.dump.reader for each in self if each.dump and each.dump.progress is progress), "")
-
     def iter_dump_positions(self) -> Iterator[tuple[str, str, DumpProgress]]:
         """Yield a name, a label and the progress of every dump, whatever kind of client has it."""
         for connection in self:
