@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from tests.drills.cdc.copies import TABLES, Copy
-from tests.drills.clients import toolchains
+from tests.drills.clients import settings, toolchains
 from tests.drills.clients.attached import Attached
 from tests.support import installations, servers
 from tests.support.proxy import Proxy
@@ -34,7 +34,7 @@ class Consumer(Attached):
         mysqldump = directory / f"{name}-mysqldump"
         mysqldump.write_text(f'#!/bin/sh\nexec {shlex.join(installations.tool("mysqldump"))} "$@"\n')
         mysqldump.chmod(0o755)
-        options = {"host": door.host, "port": door.port, "server-id": door.port, **given}
+        options = {"host": door.host, "port": door.port, "server-id": door.port, **settings.read_options(name), **given}
         options |= {"mode": "snapshot", "client": "canal", "mysqldump": mysqldump}
         options["flink.scan.incremental.snapshot.chunk.size"] = 1000
         super().__init__(name, COMMANDS[name](), options, directory)

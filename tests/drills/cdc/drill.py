@@ -247,7 +247,6 @@ class Drill:
                 consumer.supervise()
             return condition()
 
-        # By default Debezium takes up to two minutes to replace a closed connection.
         wait_for(supervised, what=what, seconds=200, every=0.5, stretch=False)
 
     def _catch_up(self) -> None:

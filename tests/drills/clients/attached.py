@@ -98,11 +98,14 @@ class Attached:
             if not line.endswith("\n"):
                 # It was killed in the middle of it.
                 break
-            with self._lock:
-                try:
-                    self._reading.take(line)
-                except UnreadableError as error:
-                    self._fault = self._fault or str(error)
+            self._take(line)
+
+    def _take(self, line: str) -> None:
+        with self._lock:
+            try:
+                self._reading.take(line)
+            except UnreadableError as error:
+                self._fault = self._fault or str(error)
 
     def _end(self) -> None:
         process, self._process = self._process, None

@@ -2,6 +2,7 @@
 
     scripts/drill clients                             all of them, the table on standard output
     scripts/drill clients --only pymysqlreplication   one, or a pattern
+    scripts/drill clients --only '*-hardships-*'      pauses and dead nodes
     scripts/drill clients --write docs/clients.md     the table into a file
 
 The drill starts a real source (MySQL 9.7, then 8.0, 5.6 and MariaDB) and three nodes, writes a varied load, and
@@ -26,6 +27,10 @@ What is compared:
 * Connector/J, which reads no log: its answers against the source's;
 * tap-mysql, which runs in batches: the rows that it ends with against the source's;
 * mydumper: its files against those of a run at the source. Both runs must stop at a long query.
+
+Debezium and Flink CDC also go through hardships, with the manual's settings, with and without GTIDs. Inside a large
+statement, their sinks pause for 1, 12 and 60 s, their node is killed, and their node falls silent. They must end with
+the source's rows, and deliver no row twice because of a pause.
 
 A cell is `yes`, `no:` with the reason, or a dash with a note where it does not apply. A client whose compiler or
 packages are missing is `not run`; the exit status is then 1, as for a `no`.
@@ -52,7 +57,8 @@ from pathlib import Path
 
 from scripts.runner import environment
 from scripts.runner.summary import conclude
-from tests.drills.clients.program import HEADER, chosen_trials, play, say, scenes
+from tests.drills.clients import hardships
+from tests.drills.clients.program import HEADER, chosen_trials, is_chosen, play, play_hardships, say, scenes
 from tests.drills.clients.table import Row, markdown
 from tests.support import processes
 
@@ -63,11 +69,13 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     parser.add_argument("--list", action="store_true", help="name the clients and end")
     given = parser.parse_args(words)
     chosen = list(chosen_trials(given.only))
+    hard = [trial for trial in hardships.list_trials() if is_chosen(trial.name, given.only)]
     if given.list:
         names = [name for _, trials in scenes() for name, _, _ in trials]
+        names += [trial.name for trial in hardships.list_trials()]
         sys.stdout.write("\n".join(names) + "\n")
         return 0
-    if not chosen:
+    if not (chosen or hard):
         parser.error(f"no client is named {', '.join(given.only)}; see --list")
     environment.fetch("modern", "mysql-8.4", "mysql-8.0", "old", "mariadb", "mydumper")
     processes.fork_kingbus()
@@ -77,10 +85,11 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     try:
         for find, trials in chosen:
             play(find, trials, rows)
+        play_hardships(hard)
     except KeyboardInterrupt:
         say("interrupted; everything is stopped")
         return 130
-    text = markdown(rows, header=HEADER)
+    text = markdown(rows, header=HEADER) + hardships.markdown(hard)
     if given.write is not None:
         given.write.write_text(text)
         say(f"wrote {given.write}")
@@ -89,4 +98,4 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     for row in rows:
         if row.missing:
             say(f"{row.client} was not run: {row.missing}")
-    return conclude(len(rows), "client", sum(not row.is_good for row in rows))
+    return conclude(len(rows) + len(hard), "client", sum(not each.is_good for each in (*rows, *hard)))

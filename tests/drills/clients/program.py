@@ -1,9 +1,10 @@
 """The run that fills the table of clients; `scripts/drill clients --help` has its method.
 
 Knows which clients there are and in what order they are tried; how each is tried is in `readers`, `replicas`, `tools`,
-`singer` and `mydumper`.
+`singer`, `mydumper` and `hardships`.
 """
 
+import contextlib
 import fnmatch
 import functools
 import shutil
@@ -13,7 +14,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from tests.drills.clients import mydumper, singer, statements
+from tests.drills.clients import hardships, mydumper, singer, statements
 from tests.drills.clients.readers import READERS, READERS_OF_MARIADB, Reader, try_reader
 from tests.drills.clients.replicas import (
     LTS_REPLICA,
@@ -30,7 +31,7 @@ from tests.drills.clients.statements import try_statements
 from tests.drills.clients.table import Row
 from tests.drills.clients.tools import MARIADB_BINLOG, MYSQLBINLOG, try_tool
 from tests.support import servers
-from tests.support.installations import MYSQL_80, Installation, MissingServerError
+from tests.support.installations import MYSQL_9, MYSQL_80, Installation, MissingServerError
 from tests.support.world import World
 
 _began = time.monotonic()
@@ -82,13 +83,15 @@ def _read(reader: Reader, scene: Scene) -> Row:
     return try_reader(reader, scene, say)
 
 
+def is_chosen(name: str, patterns: Sequence[str] | None) -> bool:
+    return not patterns or any(fnmatch.fnmatch(name, pattern) for pattern in patterns)
+
+
 def chosen_trials(
     patterns: Sequence[str] | None,
 ) -> Iterator[tuple[Callable[[], Installation], list[tuple[str, str, Trial]]]]:
     for find, trials in scenes():
-        wanted = [
-            trial for trial in trials if not patterns or any(fnmatch.fnmatch(trial[0], pattern) for pattern in patterns)
-        ]
+        wanted = [trial for trial in trials if is_chosen(trial[0], patterns)]
         if wanted:
             yield find, wanted
 
@@ -100,18 +103,33 @@ def play(find: Callable[[], Installation], trials: Sequence[tuple[str, str, Tria
     except MissingServerError as error:
         rows += [Row(client=title, missing=str(error)) for _, title, _ in trials]
         return
-    directory = Path(tempfile.mkdtemp(prefix="kingbus-clients-"))
-    world = World(directory=directory, started=[])
-    good = False
     began = len(rows)
-    try:
-        say(f"starting {installation.name} and three nodes in {directory}")
+    with _open_world(installation.name, lambda: all(row.is_good for row in rows[began:])) as world:
         readers = {reader.name for reader in (*READERS, *READERS_OF_MARIADB)}
         scene = Scene(world, installation, old_tables=trials[0][0] in readers)
         for name, _, trial in trials:
             say(name)
             rows.append(trial(scene))
-        good = all(row.is_good for row in rows[began:])
+
+
+def play_hardships(trials: Sequence[hardships.Trial]) -> None:
+    """One source and its cluster for the trials with GTIDs, and one for those without."""
+    for has_gtids in (True, False):
+        if group := [trial for trial in trials if trial.has_gtids == has_gtids]:
+            with _open_world(MYSQL_9, lambda group=group: all(trial.is_good for trial in group)) as world:
+                hardships.play(world, group, say)
+
+
+@contextlib.contextmanager
+def _open_world(server: str, is_good: Callable[[], bool]) -> Iterator[World]:
+    """Yield a new world, whose logs are kept unless all has gone well."""
+    directory = Path(tempfile.mkdtemp(prefix="kingbus-clients-"))
+    world = World(directory=directory, started=[])
+    good = False
+    try:
+        say(f"starting {server} and three nodes in {directory}")
+        yield world
+        good = is_good()
     finally:
         world.end()
         if good:

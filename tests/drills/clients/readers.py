@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
-from tests.drills.clients import toolchains
+from tests.drills.clients import settings, toolchains
 from tests.drills.clients.attached import Attached
 from tests.drills.clients.reading import Reading, difference
 from tests.drills.clients.scene import DATABASE, Place, Scene
@@ -50,7 +50,7 @@ class Reader:
 
 NO_COMPRESSION = "The library does not support compressed connections."
 _QUERIES = "On tables that are older than the log, as a user with [`--queries-as`](operating/cdc.md)."
-_KEEP_ALIVE = "With `connect.keep.alive.interval.ms=1000`, so that it reconnects sooner."
+_SETTINGS = "With [the manual's settings](reference/connectors.md#debezium)."
 _REPEATS = (
     "When it reconnects by itself it requests its last transaction again, from any server; the"
     " comparison ignores this repetition."
@@ -63,8 +63,8 @@ READERS = (
         title="Debezium embedded 3.7",
         command=functools.partial(toolchains.java_program, "debezium", "DebeziumReader"),
         modes=("gtid",),
-        options={"debezium.connect.keep.alive.interval.ms": "1000"},
-        notes=(_KEEP_ALIVE,),
+        options=settings.read_options("debezium"),
+        notes=(_SETTINGS,),
         reconnects=True,
         takes_snapshot=True,
         apart={POSITION: "Always uses GTIDs if the server has them.", COMPRESSION: NO_COMPRESSION},

@@ -23,6 +23,12 @@ REASON_CHARACTERS = 240
 """A cell with more is not read; the log has the rest."""
 
 
+def describe_failure(reason: object) -> str:
+    """Return a cell with the first line of the reason."""
+    lines = str(reason).strip().splitlines() or [type(reason).__name__]
+    return f"no: {lines[0][:REASON_CHARACTERS]}"
+
+
 @dataclass(slots=True, kw_only=True)
 class Row:
     """What is known of one client."""
@@ -43,9 +49,8 @@ class Row:
 
     def no(self, reason: object, *columns: str) -> None:
         """These do not work, for a reason of which the first line is kept."""
-        lines = str(reason).strip().splitlines() or [type(reason).__name__]
         for column in columns:
-            self.cells[column] = f"no: {lines[0][:REASON_CHARACTERS]}"
+            self.cells[column] = describe_failure(reason)
 
     def apart(self, note: str, *columns: str) -> None:
         """These do not apply, for a reason."""

@@ -44,7 +44,7 @@ class _Connector(Connector):
     def __init__(self, name: str, login: Login, directory: Path, server_id: int) -> None:
         given = {"user": login.user, "password": login.password, "server-id": str(server_id)}
         given |= {"tls": "yes", "patience": "5", "debezium.database.ssl.mode": "required"}
-        given |= {"debezium.connect.timeout.ms": "5000", "debezium.connect.keep.alive.interval.ms": "3000"}
+        given |= {"debezium.connect.timeout.ms": "5000"}
         super().__init__(name, login, given, directory, wanted=tables.ALL)
 
     def supervise(self) -> None:

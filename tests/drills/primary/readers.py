@@ -21,7 +21,6 @@ from tests.support.servers import MySQLServer
 LISTS = {ONLY_TABLES: (ORDERS, OLD_ORDERS), FILTERED: (ORDERS, PAYMENTS)}
 """The tables of the readers that do not want all."""
 _SETTINGS = {
-    "debezium.connect.keep.alive.interval.ms": 1000,
     "debezium.retriable.restart.connector.wait.ms": 1000,
     "debezium.poll.interval.ms": 100,
     "debezium.database.ssl.mode": "disabled",
