@@ -88,7 +88,7 @@ class ArtificialEventBuilder:
         names = self._rising_names
         self.file_name = file.served_name if names is None else names().get_renumbered_name(file)
         self.has_rotated = self._is_next_file_announced = False
-        return self._build_rotate_event(position, timestamp)
+        return self.build_rotate_event(position, timestamp)
 
     @property
     def awaits_description(self) -> bool:
@@ -129,9 +129,10 @@ class ArtificialEventBuilder:
         new relay log file, which needs a FORMAT_DESCRIPTION.
         """
         described = rewrite_format_description_for_dump(self._description, from_start=False)
-        return [self._build_rotate_event(position), GeneratedEvent(event=described)]
+        return [self.build_rotate_event(position), GeneratedEvent(event=described)]
 
-    def _build_rotate_event(self, position: int, timestamp: int = 0) -> GeneratedEvent:
+    def build_rotate_event(self, position: int, timestamp: int = 0) -> GeneratedEvent:
+        """Build an artificial ROTATE event to `position` in the current file."""
         event = build_fake_rotate_event(
             self.file_name, position, server_id=self._server_id, crc=self.crc, timestamp=timestamp
         )

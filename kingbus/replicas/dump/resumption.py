@@ -54,8 +54,9 @@ def build_resumption_events(
             )
         )
     events = []
-    if transaction.begin is not None and _counts_events_from_begin(request) and made.can_send_heartbeat(position):
-        events = [_build_begin(transaction.begin, position, crc=made.crc), made.build_heartbeat_event(position)]
+    if transaction.begin is not None and _counts_events_from_begin(request):
+        # Debezium stores where a BEGIN starts, which is before `position` here. The ROTATE corrects that.
+        events = [_build_begin(transaction.begin, position, crc=made.crc), made.build_rotate_event(position)]
     for table_map in transaction.table_maps:
         events.append(_repeat(table_map, EventType.TABLE_MAP, table_map[EVENT_HEADER_BYTES:], position, crc=made.crc))
     return events
@@ -71,16 +72,10 @@ def _counts_events_from_begin(request: DumpRequest) -> bool:
 
 
 def _build_begin(original: bytes, position: int, *, crc: bool) -> GeneratedEvent:
-    """Build a BEGIN that starts at `position`, because Debezium stores where a BEGIN starts.
-
-    Its binlog client notes where an event ends, so a heartbeat with `position` must follow. The BEGIN and the heartbeat
-    then count as much as the ROTATE and the FORMAT_DESCRIPTION do in an offset from a server.
-    """
     body = build_minimal_query_event_body(b"BEGIN")
     if EventHeader.decode(original).type == EventType.QUERY:
         body = original[EVENT_HEADER_BYTES:][:_THREAD_ID_BYTES] + body[_THREAD_ID_BYTES:]
-    end = position + EVENT_HEADER_BYTES + len(body) + CRC_BYTES * crc
-    return _repeat(original, EventType.QUERY, body, end, crc=crc)
+    return _repeat(original, EventType.QUERY, body, position, crc=crc)
 
 
 def _repeat(original: bytes, type_: int, body: bytes, log_pos: int, *, crc: bool) -> GeneratedEvent:

@@ -8,6 +8,7 @@ import zstandard
 from kingbus.binlog.artificial import build_event
 from kingbus.binlog.checksum import has_valid_crc
 from kingbus.binlog.event_types import EventType as Type
+from kingbus.binlog.events import RotateEvent
 from kingbus.binlog.header import FLAG_ARTIFICIAL_EVENT, EventHeader
 from kingbus.filtering import open_transaction
 from kingbus.inputs.table_patterns import TablePatterns
@@ -101,16 +102,15 @@ async def test_replicas_and_downloads_get_only_the_stored_events(reader):
 
 
 @pytest.mark.parametrize("tables", [None, "shop.*"])
-async def test_debezium_gets_one_begin_from_whose_start_it_can_count_events(tables):
+async def test_debezium_gets_one_begin_that_leaves_its_position_unchanged(tables):
     """With none, it would skip the stored count of events in the next transaction."""
     node, file = node_with(FIRST, size=4)
     for position in (event.start for event in file.events[3:-1]):
         events = (await read(node, position, tables, DEBEZIUM)).events[2:]
-        begin, following = map(EventHeader.decode, events[:2])
         assert [at for at, event in enumerate(events) if event[:-4].endswith(b"BEGIN")] == [0]
-        assert begin.log_pos - begin.size == position
         if position > file.events[3].start:
-            assert (following.type, following.log_pos) == (Type.HEARTBEAT, position)
+            assert EventHeader.decode(events[0]).log_pos == position
+            assert RotateEvent.decode(events[1], crc_bytes=4).position == position
 
 
 async def test_other_libraries_get_no_second_begin():
