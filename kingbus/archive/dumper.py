@@ -96,8 +96,7 @@ class ArchiveAwareBinlogDumper:
         """
 
     async def __call__(self, request: DumpRequest, *, sink: ReplicaStreamWriter, progress: DumpProgress) -> None:
-        if request.tables is not None:
-            request = replace(request, open_second_log_reader=partial(self._open_log_with_archive, request))
+        request = replace(request, open_second_log_reader=partial(self._open_log_with_archive, request))
         if not await self._needs_archive(request):
             with self._translate_archive_errors():
                 await self._dumper(request, sink=sink, progress=progress)

@@ -23,6 +23,7 @@ COM_BINLOG_DUMP_GTID.
 | `emptier` | empty transactions in place of those that a MariaDB recovery skips |
 | `output`, `large_event` | writing MySQL packets to the socket, and those of a large event piece by piece |
 | `filtered_output`, `filter_steps`, `transaction_bounds` | streams that are limited to some tables (`--tables`) |
+| `list_change` | a changed list of tables for a running dump |
 | `prepared_search`, `trigger_search` | the table filter's lookups in earlier binlog events |
 | `shared_sender`, `next_packets` | sending new events to all caught-up replicas together |
 """

@@ -13,6 +13,7 @@ may have been extended or shortened for readers meanwhile.
 import math
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -35,6 +36,7 @@ from kingbus.relay.served_rows import (
     PurgedWhileReadingError,
     ReadableBinlog,
     SnapshotInstallingError,
+    truncate_batch_at_position,
 )
 from kingbus.replicas.dump.ahead_gate import AheadReaderGate
 from kingbus.replicas.dump.closed_files import FirstFileGuard, NewestSourceFile
@@ -189,13 +191,10 @@ class _BinlogDumpSender:
         self._sender = sender
         self._relay = relay
         self._request = request
-        self._out = DumpOutput(sink, progress, gather_bytes=GATHER_BYTES, marks=request.semi_sync)
-        self._filtered: TableFilteredDumpOutput | None = None
-        if request.tables is not None:
-            self._out = self._filtered = TableFilteredDumpOutput(
-                sink, progress, gather_bytes=GATHER_BYTES, request=request, session=session, relay=relay
-            )
+        self._sink = sink
         self._progress = progress
+        self._out, self._filtered = self._create_output()
+        self._begin = 0, 0  # The ordinal of the file, and the position in it, at which the dump began.
         self._index = 0  # The index of the Raft log entry whose binlog events are being sent.
         # This many packets of the current Raft log entry have been sent or skipped.
         self._packet = 0
@@ -209,11 +208,21 @@ class _BinlogDumpSender:
         self._pace = relay.pacing.create_reader_throttle(free_bytes=UNTHROTTLED_READ_BYTES)
         self._read: tuple[tuple[int, int], DecodedEventBatch] | None = None
 
+    def _create_output(self) -> tuple[DumpOutput, TableFilteredDumpOutput | None]:
+        request, sink, progress = self._request, self._sink, self._progress
+        if request.tables is None:
+            return DumpOutput(sink, progress, gather_bytes=GATHER_BYTES, marks=request.semi_sync), None
+        filtered = TableFilteredDumpOutput(
+            sink, progress, gather_bytes=GATHER_BYTES, request=request, session=self.session, relay=self._relay
+        )
+        return filtered, filtered
+
     async def send_opening_events(self, begin: DumpStartPosition) -> None:
         """Send the replica the events that open a binlog stream (ROTATE and FORMAT_DESCRIPTION), and seek to the start
         position `begin`. Raises DumpRefusedError if the replica must be refused.
         """
         file = begin.file
+        self._begin = file.ordinal, begin.position
         self.session.update_gtid_positions_for_file(file, self._relay.state)
         description = file.description or await self._read_description(file)
         if begin.refusal is not None:
@@ -345,6 +354,8 @@ class _BinlogDumpSender:
                     # stopping point.
                     self._alone_until, moved = row.index, True
                     break
+                if self._request.list_change.is_pending:
+                    await self._change_list_before_next_transaction(row)
                 moved |= await self._send_needed_events_of_batch(row)
             await self._out.flush()
             # After sending events, read on only if the replica cannot yet be handed to `CaughtUpReplicaSender`, which
@@ -370,6 +381,26 @@ class _BinlogDumpSender:
                 return
             await self._wait_for_new_events(visible)
             self._progress.state = STATE_SENDING
+
+    async def _change_list_before_next_transaction(self, row: IndexedBatchMetadata) -> None:
+        """If a transaction starts in the rest of this batch, send what precedes it, and adopt the user's new list."""
+        first, batch = self._packet if row.index == self._index else 0, await self._read_batch_cached(row)
+        starts = batch.transaction_packets
+        for position in batch.get_event_binlog_positions(starts[(first <= starts) & (starts < row.batch_row.packets)]):
+            if (row.batch_row.file, position) >= self._begin:
+                await self._send_needed_events_of_batch(truncate_batch_at_position(row, batch, int(position)))
+                await self._adopt_changed_list()
+                return
+
+    async def _adopt_changed_list(self) -> None:
+        former = self._out
+        await former.flush()
+        self._request = replace(self._request, tables=self._request.list_change.take())
+        self.session.set_tables(self._request.tables)
+        self._out, self._filtered = self._create_output()
+        self._out.conversion, self._out.sent_at = former.conversion, former.sent_at
+        if self._filtered is not None:
+            self._filtered.switch_to_current_file()
 
     def _check_unsent_events_not_purged(self) -> None:
         """Raise DumpRefusedError if binlog events that the replica has not received yet have been purged."""
@@ -617,7 +648,7 @@ class _BinlogDumpSender:
         `shared_sender.CaughtUpDump`.
         """
         end, progress, out = packets.end, self._progress, self._out
-        taken = self.session.take(packets)
+        taken = None if self._request.list_change.is_pending else self.session.take(packets)
         if taken is None:
             return False
         self.place = end

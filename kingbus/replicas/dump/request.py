@@ -1,7 +1,7 @@
 """Defines the request, the progress and the errors of a binlog dump, the stream of events to one replica."""
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from kingbus.binlog.event_starts import Finding, SourceSight
@@ -15,6 +15,7 @@ from kingbus.mysql.programs import ClientProgram
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.relay.served_rows import ReadableBinlog
+from kingbus.replicas.dump.list_change import TableListChange
 from kingbus.state.copies import StateWithCopies, find_rest_of_copy, select_needless_gtids
 from kingbus.state.rising_names import MonotonicFileNames
 
@@ -80,6 +81,7 @@ class DumpRequest:
     """
     tables: TablePatterns | None = None
     """The patterns of the tables whose changes the client may receive, or None for all tables."""
+    list_change: TableListChange = field(default_factory=TableListChange, compare=False)
     gtids_to_send_empty: GtidSet | None = None
     """The GTIDs that a point-in-time recovery of MariaDB must skip. The restored server receives an empty transaction
     for each of them.

@@ -31,6 +31,7 @@ from kingbus.binlog.mariadb_gtid import (
     split_domain_server_key,
 )
 from kingbus.binlog.mariadb_order import mariadb_position_at_end
+from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.mysql import errors
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.pb.record_pb2 import BatchRow, FileRow
@@ -300,11 +301,16 @@ class DumpSession:
 
     def _set_format_description(self, start: FileStart, format_description: BytesLike) -> None:
         self._made.set_format_description(start, format_description)
-        self._adapts = self._made.is_mariadb and self._adapter.client_needs_event_rewriting
-        # With a table filter, `TableFilteredDumpOutput` replaces unsupported MariaDB events itself, after filtering.
-        self._adapts &= self._request.tables is None
+        self.set_tables(self._request.tables)
         writer = EventHeader.decode(format_description).server_id if format_description else 0
         self._shares_id = self._request.is_server and writer == self._request.server_id
+
+    def set_tables(self, tables: TablePatterns | None) -> None:
+        """Note by which list the output filters the following events."""
+        if tables is not self._request.tables:
+            self._request = replace(self._request, tables=tables)
+        # With a table filter, `TableFilteredDumpOutput` replaces unsupported MariaDB events itself, after filtering.
+        self._adapts = self._made.is_mariadb and self._adapter.client_needs_event_rewriting and tables is None
 
     def error_for_same_server_id(self, row: IndexedBatchMetadata, *, is_new: bool) -> DumpRefusedError | None:
         """Return an error if the batch of binlog events `row` has transactions that the replica needs but would

@@ -35,7 +35,7 @@ from kingbus.replicas.proxy.source_access import SourceProxyConnector
 from kingbus.replicas.server.client import MySQLClientHandler
 from kingbus.replicas.server.client_wire import FINAL_PACKET_SEND_SECONDS_MAX
 from kingbus.replicas.server.context import BinlogDumpRunner
-from kingbus.replicas.server.session_rights import error_if_dump_not_allowed
+from kingbus.replicas.server.session_rights import error_if_dump_not_allowed, pass_table_list_to_dump
 from kingbus.retention.departures import ReplicaDisconnect
 from kingbus.security.revocations import RevokedClientCertificates
 from kingbus.sql.queries import ServerProperties
@@ -280,6 +280,8 @@ class BinlogServer:
         self.users.replace(users)
         self.forwards_queries_to_source = any(user.query_forwarding_account for user in users)
         self._end_unauthorized_dumps()
+        for connection in self.connections:
+            pass_table_list_to_dump(connection, self)
 
     def set_revoked_certificates(self, revoked: RevokedClientCertificates) -> None:
         """Replace the list of revoked client certificates. Logins with these certificates are refused from now on, and

@@ -4,7 +4,8 @@ New privileges apply from the next statement. That statement is refused if the a
 revoked, or the password, `--tables` or `--queries-as` has changed.
 
 A replica's running binlog stream survives a password change, but an administrator's does not. A stream also ends if the
-account may no longer replicate, and a change of `--tables` makes the replica reconnect.
+account may no longer replicate, and a change of `--tables` makes the replica reconnect. A library's stream goes on with
+the new list.
 """
 
 from kingbus.accounts.users import ADMIN, REPLICATION, RelayUserAccount
@@ -34,7 +35,7 @@ def revalidate_session_account(connection: Connection, server: ServerContext) ->
 
 def error_if_dump_not_allowed(connection: Connection, server: ServerContext) -> MySQLError | None:
     """Return the error with which a replica's running binlog stream must end because its account was dropped, lost
-    REPLICATION SLAVE, or has a different table filter. Otherwise return None.
+    REPLICATION SLAVE, or has a different table filter that the stream cannot adopt. Otherwise return None.
     """
     assert connection.account_at_login is not None
     user = _current_user_account(connection, connection.account_at_login, server)
@@ -42,9 +43,20 @@ def error_if_dump_not_allowed(connection: Connection, server: ServerContext) -> 
         return access_denied_error(connection.user, connection.host, using_password=True)
     if REPLICATION not in user.rights:
         return privilege_required_error("REPLICATION SLAVE")
-    return (
-        _account_option_changed_error(user, "--tables") if user.tables != connection.account_at_login.tables else None
-    )
+    is_library = connection.dump is not None and connection.dump.request.is_library
+    if user.tables != connection.account_at_login.tables and not is_library:
+        return _account_option_changed_error(user, "--tables")
+    return None
+
+
+def pass_table_list_to_dump(connection: Connection, server: ServerContext) -> None:
+    """Let a library's running binlog stream adopt its user's present `--tables`."""
+    dump, login = connection.dump, connection.account_at_login
+    if dump is None or login is None or not dump.request.is_library:
+        return
+    if (user := _current_user_account(connection, login, server)) is not None:
+        folds = server.properties.variable("lower_case_table_names") not in {None, "0"}
+        dump.request.list_change.offer(user.tables, at_login=login.tables, ignore_case=folds)
 
 
 def _account_option_changed_error(user: RelayUserAccount, option: str) -> MySQLError:

@@ -1,4 +1,4 @@
-"""python-mysql-replication stops after each row event, resumes at its stored position, and gets every row once."""
+"""python-mysql-replication gets every row once if it resumes inside a statement, or if its user's list changes."""
 
 from contextlib import closing
 
@@ -59,6 +59,20 @@ def test_library_that_resumes_inside_a_statement_gets_every_row_once(world: Worl
     offset = insert()
     assert read_in_steps(node, LISTENER_USER, *offset) == [(table, n) for n in ORDERS for table in ("orders", "audit")]
     assert read_in_steps(node, "filtered", *offset) == [("orders", n) for n in ORDERS]
+
+    login = {"host": node.host, "port": node.listen_port, "user": "filtered", "password": LISTENER_PASSWORD}
+    start = dict(zip(("log_file", "log_pos"), source.binlog_position(), strict=True), resume_stream=True, blocking=True)
+    link = {**login, "ssl_disabled": True, "read_timeout": 60}
+    with closing(BinLogStreamReader(link, 100, only_events=[WriteRowsEvent], **start)) as stream:
+        for option, expected in (
+            ("--tables=shop.orders,shop.audit", ["orders", "audit"]),
+            ("--tables=shop.audit", ["audit"]),
+            ("--all-tables", ["orders", "audit"]),
+            ("--tables=shop.orders", ["orders"]),
+        ):
+            assert node.command("user", "set", "filtered", option).returncode == 0
+            source.execute("INSERT INTO shop.orders SET id = 0")
+            assert [stream.fetchone().table for _ in expected] == expected
 
     if flavor != MARIADB:
         source.execute("SET SESSION binlog_transaction_compression = ON")

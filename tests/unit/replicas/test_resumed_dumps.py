@@ -1,4 +1,4 @@
-"""Libraries that resume inside a transaction get exactly the rest of its rows."""
+"""Libraries that resume inside a transaction get exactly the rest of its rows, and a changed list splits none."""
 
 import struct
 
@@ -13,6 +13,7 @@ from kingbus.binlog.header import FLAG_ARTIFICIAL_EVENT, EventHeader
 from kingbus.filtering import open_transaction
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.mysql.programs import ClientProgram
+from kingbus.replicas.dump import dump
 from tests.support.archived_node import ArchivedNode, small_chunks
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids
 from tests.support.relay_node import RelayNode, Replica, by_position
@@ -208,3 +209,27 @@ async def test_maps_that_follow_a_row_of_16_mib_do_not_move_the_reader_back():
     positions = [EventHeader.decode(event).log_pos for event in reader.events[:-3]]
     assert positions == sorted(positions)
     assert len(decode(reader.events)) == 2
+
+
+@pytest.mark.parametrize("size", [1, 5, 7])
+@pytest.mark.parametrize(("former", "later"), [("ab", "b"), ("", "b"), ("b", "")])
+async def test_changed_list_takes_effect_at_the_next_transaction(monkeypatch, size, former, later):
+    monkeypatch.setattr(dump, "GATHER_BYTES", 0)
+    node, file = node_with(FIRST, SECOND, size=size)
+    at_login, tables = (tuple(f"shop.{name}" for name in names) for names in (former, later))
+
+    class Reader(Replica):
+        async def send(self, buffers):
+            await super().send(buffers)
+            if b"BEGIN" in self.raw:
+                self.request.list_change.offer(tables, at_login=at_login, ignore_case=False)
+
+    reader = Reader(by_position(NAME, **LIBRARY, tables=TablePatterns.parse(",".join(at_login)) if former else None))
+    await reader.attach(node)
+
+    reader.check()
+    rows = [row for row, _ in decode(event.data for event in file.events)]
+    expected = [row for row in rows[:9] if row[0] in (former or "abc")]
+    assert [row for row, _ in decode(reader.events)] == expected + [
+        row for row in rows[9:] if row[0] in (later or "ab")
+    ]
