@@ -6,6 +6,7 @@ that gives other values. What only one of the two maps says, as with `binlog_row
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -102,12 +103,12 @@ def compare_columns(old: LoggedTable, new: LoggedTable) -> ColumnDifference | No
 def select_unexplained(
     differences: Mapping[str, ColumnDifference], redefinitions: Collection[Redefinition]
 ) -> dict[str, ColumnDifference]:
-    """Return the differences that these statements together cannot have caused."""
+    """Return the differences that these statements are not shown to have caused."""
     # With lower_case_table_names, a statement may spell a name otherwise than the table map.
     return {
         table: difference
         for table, difference in differences.items()
-        if not _can_cause([each for each in redefinitions if each.table == table.casefold()], difference)
+        if not _explains([each for each in redefinitions if each.table == table.casefold()], difference)
     }
 
 
@@ -135,27 +136,31 @@ def name_tables_with_differences(differences: Mapping[str, ColumnDifference]) ->
     return escape_and_truncate(", ".join(f"{table} ({differences[table].text})" for table in sorted(differences)), 500)
 
 
-def _can_cause(statements: Sequence[Redefinition], difference: ColumnDifference) -> bool:
+def may_have_caused(statements: Sequence[Redefinition], difference: ColumnDifference) -> bool:
+    """Return whether statements that readers got between the two maps can be the cause.
+
+    Without names, the older map says nothing about a table in which a column was dropped or modified since.
+    """
+    if has_names(difference) or not any(each.added or each.dropped or each.modified for each in statements):
+        return _explains(statements, difference)
+    if any(each.is_replaced or each.dropped or each.modified for each in statements):
+        return True
+    rest, is_converted = iter(difference.after), any(each.converts_charset for each in statements)
+    return all(any(_is_kept(old, new, is_converted=is_converted) for new in rest) for old in difference.before)
+
+
+def _explains(statements: Sequence[Redefinition], difference: ColumnDifference) -> bool:
     if any(each.is_replaced for each in statements):
         return True
     _, before, after = difference
-    is_converted = any(each.converts_charset for each in statements)
-    if all(each.has_logged_name for each in (*before, *after)):
+    if has_names(difference):
         named = {name for each in statements for name in each.added | each.dropped | each.modified}
         before, after = ([each for each in side if each.name.casefold() not in named] for side in (before, after))
-        return len(before) == len(after) and _are_kept(before, after, is_converted=is_converted)
-    # Without names, any clause of the right kind may be the cause.
-    added, dropped = sum(len(each.added) for each in statements), sum(len(each.dropped) for each in statements)
-    if not -dropped <= len(after) - len(before) <= added:
-        return False
-    may_differ = dropped > 0 or any(each.modified for each in statements)
-    return may_differ or _are_kept(before, after, is_converted=is_converted)
-
-
-def _are_kept(before: Sequence[TableMapColumn], after: Sequence[TableMapColumn], *, is_converted: bool) -> bool:
-    """Tell whether all columns of `before` are among `after`, unchanged and in their order."""
-    rest = iter(after)
-    return all(any(_is_kept(old, new, is_converted=is_converted) for new in rest) for old in before)
+    else:
+        # Nothing shows which column a clause means, except for new ones after all the old ones.
+        after = after[: max(len(before), len(after) - sum(len(each.added) for each in statements))]
+    is_kept = partial(_is_kept, is_converted=any(each.converts_charset for each in statements))
+    return len(before) == len(after) and all(map(is_kept, before, after, strict=True))
 
 
 def _is_kept(old: TableMapColumn, new: TableMapColumn, *, is_converted: bool) -> bool:

@@ -1,9 +1,9 @@
-"""A statement explains other columns at a new server only if it can have caused them."""
+"""A statement explains other columns at a new server only if it is shown to have caused them."""
 
 import pytest
 
 from kingbus.rows.table_maps import TableMapColumn
-from kingbus.source.choice.columns import ColumnDifference, select_unexplained
+from kingbus.source.choice.columns import ColumnDifference, may_have_caused, select_unexplained
 from kingbus.statements.redefinitions import list_redefinitions
 from kingbus.statements.statement import parse_statement_text
 
@@ -29,8 +29,8 @@ WIDE, ADDED = "a big, s latin", "a int, s latin, c int"
 @pytest.mark.parametrize(
     ("after", "statements", "with_names", "without_names"),
     [
-        (WIDE, "ALTER TABLE T MODIFY A BIGINT", True, True),
-        (WIDE, "ALTER TABLE t MODIFY s VARCHAR(20) NOT NULL", False, True),
+        (WIDE, "ALTER TABLE T MODIFY A BIGINT", True, False),
+        (WIDE, "ALTER TABLE t MODIFY s VARCHAR(20) NOT NULL", False, False),
         (WIDE, "ALTER TABLE u MODIFY a BIGINT", False, False),
         (WIDE, "CREATE INDEX i ON t (a)", False, False),
         (WIDE, "ALTER TABLE t ADD INDEX (a), COMMENT 'a', ENGINE=InnoDB, ALTER a SET DEFAULT 1", False, False),
@@ -48,16 +48,39 @@ WIDE, ADDED = "a big, s latin", "a int, s latin, c int"
         (ADDED, "ALTER TABLE t ADD c INT", True, True),
         (ADDED, "ALTER TABLE t MODIFY a INT", False, False),
         (f"{ADDED}, d int", "ALTER TABLE t ADD c INT", False, False),
-        ("c big, a int, s latin", "ALTER TABLE t ADD c BIGINT FIRST", True, True),
+        ("c big, a int, s latin", "ALTER TABLE t ADD c BIGINT FIRST", True, False),
         (f"{WIDE}, c int", "ALTER TABLE t ADD c INT", False, False),
-        (f"{WIDE}, c int", "ALTER TABLE t ADD c INT; ALTER TABLE t MODIFY a BIGINT", True, True),
-        ("s latin, a int", "ALTER TABLE t MODIFY a INT AFTER s", True, True),
+        (f"{WIDE}, c int", "ALTER TABLE t ADD c INT; ALTER TABLE t MODIFY a BIGINT", True, False),
+        ("s latin, a int", "ALTER TABLE t MODIFY a INT AFTER s", True, False),
         ("b int, s latin", "ALTER TABLE t RENAME COLUMN a TO b", True, True),
-        ("s latin", "ALTER TABLE t DROP a", True, True),
+        ("a int, b big, s latin", "ALTER TABLE t ADD b BIGINT AFTER a", True, False),
+        ("s latin", "ALTER TABLE t DROP a", True, False),
     ],
 )
-def test_only_a_possible_cause_explains(after: str, statements: str, with_names: bool, without_names: bool) -> None:
+def test_only_a_proven_cause_explains(after: str, statements: str, with_names: bool, without_names: bool) -> None:
     found = [each for text in statements.split(";") for each in list_redefinitions(parse_statement_text(text, "shop"))]
     for has_names, is_explained in ((True, with_names), (False, without_names)):
         old, new = (build_columns(each, has_names=has_names) for each in ("a int, s latin", after))
         assert bool(select_unexplained({"shop.t": ColumnDifference("", old, new)}, found)) != is_explained
+
+
+@pytest.mark.parametrize(
+    ("after", "statement", "with_names", "without_names"),
+    [
+        (WIDE, "ALTER TABLE t MODIFY a BIGINT", True, True),
+        (WIDE, "ALTER TABLE t MODIFY s VARCHAR(20) NOT NULL", False, True),
+        (WIDE, "CREATE INDEX i ON t (a)", False, False),
+        (ADDED, "CREATE INDEX i ON t (a)", False, False),
+        ("c big, a int, s latin", "ALTER TABLE t ADD c BIGINT FIRST", True, True),
+        (f"{WIDE}, c int", "ALTER TABLE t ADD c INT", False, False),
+        (f"{WIDE}, c big", "ALTER TABLE t ADD c BIGINT", False, False),
+        ("s latin", "ALTER TABLE t DROP a", True, True),
+    ],
+)
+def test_a_relayed_statement_outdates_an_earlier_map(
+    after: str, statement: str, with_names: bool, without_names: bool
+) -> None:
+    found = list_redefinitions(parse_statement_text(statement, "shop"))
+    for has_names, is_possible in ((True, with_names), (False, without_names)):
+        old, new = (build_columns(each, has_names=has_names) for each in ("a int, s latin", after))
+        assert may_have_caused(found, ColumnDifference("", old, new)) == is_possible
