@@ -348,6 +348,11 @@ class TransactionHistoryComparer:
             )
         is_harmless = shown.transaction_sample.is_empty and sample.is_maintenance_or_heartbeat
         if is_harmless or not self._do_transactions_differ(stored, shown.transaction_sample):
+            if not is_harmless and self._are_rows_in_doubt(sample, shown.transaction_sample):
+                return HistoryComparison(
+                    refusal=f"{sample} changes other rows there than in the relay's log. Either errant transactions "
+                    "had changed these rows before, or the server has used this GTID again"
+                )
             return HistoryComparison(matching_gtid=sample.gtid)
         uuid, tag, last = sample.gtid
         self._record_differing_gtids(uuid, tag, last, last, is_emptied=shown.transaction_sample.is_empty)
@@ -355,6 +360,13 @@ class TransactionHistoryComparer:
             await self._bisect_first_differing_gtid(uuid, tag, last)
         assert self.proof is not None
         return self.proof
+
+    def _are_rows_in_doubt(self, ours: ComparableTransactionPrefix, theirs: ComparableTransactionPrefix) -> bool:
+        """Return whether only a new server's errant transactions excuse other rows, and no gap stops the readers."""
+        is_settled = is_current_source(self._info, self._known.source) or self._relay.state.accepted_gap
+        return not (is_settled or ours.is_empty or theirs.is_empty) and is_different_transaction(
+            ours, theirs, is_origin=False
+        )
 
     async def _is_unreadable_at_source(self, stored: StoredTransaction, shown: FetchedTransaction) -> bool:
         """Return whether this is the current source, and its copy is damaged or deleted by hand."""
