@@ -14,7 +14,7 @@ from typing import Final, Protocol
 from kingbus.binlog.gtid import GtidSet, ReplicaGtids
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.errors import KingbusError
-from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig, SourcePlace
+from kingbus.pb.command_pb2 import ReaderStop, ReceiverSession, SourceConfig, SourcePlace
 from kingbus.pb.record_pb2 import BatchRow, FileRow
 from kingbus.relay.contents import BinlogContentSummary
 from kingbus.relay.large_events import LargeEventMemory
@@ -142,6 +142,8 @@ class ReadOnlyChannelState(Protocol):
     @property
     def copies(self) -> Sequence[Copy]: ...
     @property
+    def reader_stops(self) -> Sequence[ReaderStop]: ...
+    @property
     def visible(self) -> VisibleEnd: ...
     @property
     def source(self) -> ReceiverSession | None: ...
@@ -173,6 +175,10 @@ class ChannelStateView:
     @property
     def copies(self) -> Sequence[Copy]:
         return self._live().copies
+
+    @property
+    def reader_stops(self) -> Sequence[ReaderStop]:
+        return self._live().reader_stops
 
     @property
     def source(self) -> ReceiverSession | None:

@@ -95,6 +95,7 @@ from kingbus.source.monitor.watch import SourceSettingsWatcher
 from kingbus.source.pausing import derive_pull_facts
 from kingbus.source.spare import SpareSourceConnectionPool
 from kingbus.source.status import DumpProgress, ReplicationSessionSnapshot, SemiSyncAckPosition
+from kingbus.source.stream.column_watch import ColumnWatch
 from kingbus.source.stream.dated_stream import TimestampedIngestStream
 from kingbus.source.stream.pipeline import ReplicationSessionEndedError
 from kingbus.source.stream.pump import BinlogDumpReader
@@ -106,7 +107,7 @@ from kingbus.state.choice import (
     copy_with_next_revision,
     select_gtids_written_by,
 )
-from kingbus.state.command import downgrade_session_to_version_1, version_needed
+from kingbus.state.command import MIN_VERSION_FOR_READER_STOPS, downgrade_session_to_version_1, version_needed
 from kingbus.state.hosting import judge_source_hosting
 from kingbus.state.places import find_next_range
 from kingbus.state.promotion import get_unfinished_promotion
@@ -714,6 +715,7 @@ class ReplicationSessionRunner:
             file=point.file_name or first_file,
             position=point.dump_position,
         )
+        columns = ColumnWatch(self._relay, self._records.update_source_choice, semi_sync=config.semi_sync)
         self._pump = BinlogDumpReader(
             connection,
             stream,
@@ -723,6 +725,7 @@ class ReplicationSessionRunner:
             semi_sync=config.semi_sync,
             is_full=self._is_full,
             gate=self._gate,
+            columns=columns if columns.is_needed and self._lowest_version() >= MIN_VERSION_FOR_READER_STOPS else None,
             full_wait_seconds=self._full_wait_seconds,
             batch_interval=self._batch_interval,
             going_on=self._report_progress,

@@ -27,6 +27,7 @@ from kingbus.source.monitor.stalls import (
     diagnose_waiting_commits,
 )
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF, get_unfinished_promotion
+from kingbus.state.reader_stops import describe_reader_stops, format_command_to_pass_stops
 from kingbus.texts import add_channel_option_to_commands, format_promotion_command
 
 HEARTBEAT_FRESHNESS_SECONDS: Final = 2.0
@@ -354,8 +355,8 @@ def _find_waiting_commits_problem(session: ReplicationSessionSnapshot, around: R
 
 
 def _iter_raft_recorded_problems(choice: SourceChoice | None) -> Iterator[Problem]:
-    """Yield the problems recorded in the Raft log: an INCIDENT event from the source, and an unfinished promotion. They
-    are reported whether or not replication is running.
+    """Yield the problems recorded in the Raft log: an INCIDENT event from the source, stops for readers, and an
+    unfinished promotion. They are reported whether or not replication is running.
     """
     if choice is not None and choice.incident:
         yield Problem(
@@ -363,6 +364,18 @@ def _iter_raft_recorded_problems(choice: SourceChoice | None) -> Iterator[Proble
             subject=choice.address,
             text=f"the source made changes that it could not log, before {choice.incident}: "
             "replicas stop at that INCIDENT event, and lack the changes",
+        )
+    if choice is not None and choice.reader_stops:
+        command = format_command_to_pass_stops(choice)
+        yield Problem(
+            code=ProblemCode.UNPROVEN,
+            subject=choice.address,
+            text=f"readers get error 1236 instead of wrong rows, because {describe_reader_stops(choice.reader_stops)}",
+            action="once the readers have stopped, make the same changes at each replica and stop the connectors, or "
+            f"give them a new snapshot. Only then: {command}",
+            advice="wait until each reader has stopped. Make the same changes at each replica and stop the connectors, "
+            f"or give them a new snapshot. Only then: `{command}`. Afterwards start the replicas again, and the "
+            "connectors so that they read the schema anew",
         )
     if (promotion := get_unfinished_promotion(choice)) is not None:
         finish = format_promotion_command(promotion.candidate)

@@ -16,6 +16,7 @@
 | `filtered_replicas` | servers that have only some tables, and cannot become the source |
 | `suspects` | why a server's rows may differ from the source's |
 | `ahead_readers` | readers that were refused for having transactions that the relay lacked |
+| `reader_stops` | transactions of a new source that readers would misread |
 | `gaps` | where accepted gaps lie among the files |
 | `copies` | which given-up transactions a reader still needs after a copy tool |
 | `places` | where a relay without GTIDs goes on at a new server, or after a gap |

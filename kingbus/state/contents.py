@@ -23,6 +23,7 @@ from kingbus.pb.command_pb2 import (
     LastTransaction,
     MemberAttributes,
     PeerTls,
+    ReaderStop,
     ReceiverSession,
     ServerCertificate,
     ServerConfig,
@@ -219,6 +220,10 @@ class RelayStateData:
             for each in self.choice.copies
         )
         return [each for each in found if self.waived_gtids.contains(each.own)]
+
+    @property
+    def reader_stops(self) -> Sequence[ReaderStop]:
+        return () if self.choice is None else self.choice.reader_stops
 
     @property
     def harmless_given_up_gtids(self) -> GtidSet:

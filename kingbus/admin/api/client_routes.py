@@ -251,6 +251,7 @@ class RouteMethods(BaseClient):
         accept_loss: bool | None = None,
         accept_unproven: bool | None = None,
         send_password: bool | None = None,
+        planned: bool | None = None,
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> list[api_types.CandidateData]:
@@ -267,6 +268,7 @@ class RouteMethods(BaseClient):
                     "accept_loss": accept_loss,
                     "accept_unproven": accept_unproven,
                     "send_password": send_password,
+                    "planned": planned,
                 },
             ),
             seconds=seconds,

@@ -979,10 +979,11 @@ class CompareCandidates(Accepting):
     """A request to check which database servers could replace the source, by comparing their transactions with the
     relay's. All configured source addresses are checked, or only the server `to`.
 
-    The addresses in `replicas` are listed without a check.
+    The addresses in `replicas` are listed without a check. With `planned`, the tables' columns are compared too.
     """
 
     to: HostPort | None = None
+    planned: bool = False
     send_password: bool = False
     replicas: Annotated[list[str], Field(max_length=REPLICAS_MAX)] = []
 

@@ -421,6 +421,8 @@ class SourceOperations:
         self, config: SourceConfig, password: str, request: schema.Failover
     ) -> tuple[str, list[str]]:
         """Fail over with these settings, and return the address and notes. The caller holds the lock."""
+        if (notes := await self._failover.lift_reader_stops(request)) and self._receiver.status().status == "running":
+            return request.to or "", notes
         if config.mode == FILE_POSITION_MODE:
             return await self._places.fail_over(config, password, request)
         if request.at:

@@ -102,6 +102,7 @@ class SourceStatus:
         description="The leader logs in to each configured source address with the replication account, and compares "
         "the server's transactions with the relay. Connected replicas are listed without a check. With `to`, only that "
         "address is checked; an unconfigured server that asks for the clear-text password also needs `send_password`. "
+        "With `planned`, other columns make a server unfit, as they do in a switchover. "
         "Nothing is changed, but the request is audited, unless it is a guard's routine check of a known server.",
         reply_data_type=list[replies.CandidateData],
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
@@ -116,6 +117,7 @@ class SourceStatus:
         accept_loss: bool = False,
         accept_unproven: bool = False,
         send_password: bool = False,
+        planned: bool = False,
         channel: ChannelName = "",
     ) -> list[dict[str, Any]]:
         given = {
@@ -124,6 +126,7 @@ class SourceStatus:
             "leave_out": leave_out,
             "accept_loss": accept_loss,
             "accept_unproven": accept_unproven,
+            "planned": planned,
         }
         body: dict[str, Any] = {name: value for name, value in given.items() if value}
         if to is None:
@@ -157,10 +160,10 @@ class SourceStatus:
         try:
             found: list[dict[str, Any]] = await self._forward("GET", CANDIDATES_PATH, body)
         except ForwardedError as error:
-            if status_of(error) != 400 or "accept_loss" not in body:
+            # A leader of 0.9.0 rejects `planned`, and one of 0.2.0 also `accept_loss`. They lack those checks.
+            unknown = next((name for name in ("planned", "accept_loss") if name in body), None)
+            if status_of(error) != 400 or unknown is None:
                 raise
-            # Retry without `accept_loss`, because a leader that runs kingbus 0.2.0 rejects the field. That version has
-            # no check for lost transactions, so the field is not needed.
-            rest = {name: value for name, value in body.items() if name != "accept_loss"}
-            found = await self._forward("GET", CANDIDATES_PATH, rest)
+            rest = {name: value for name, value in body.items() if name != unknown}
+            found = await self._compare_candidates_on_leader(rest)
         return found

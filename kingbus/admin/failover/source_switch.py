@@ -26,14 +26,14 @@ from kingbus.delay import own_delay
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.net import resolver
-from kingbus.pb.command_pb2 import Command, SourceChoice, SourceConfig
+from kingbus.pb.command_pb2 import Command, ReaderStop, SourceChoice, SourceConfig
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.security.secrets import Secret
 from kingbus.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
 from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.errors import SourceBusyError, SourceUnreachableError
 from kingbus.servers.group import WRITES_OUTSIDE_GROUP_REASON, candidate_source_addresses
-from kingbus.servers.server_info import SourceInfo
+from kingbus.servers.server_info import SourceInfo, is_current_source
 from kingbus.source.choice.candidates import login_timeout_seconds
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.columns import name_tables_with_differences
@@ -52,10 +52,11 @@ from kingbus.source.choice.unshared import find_gtids_to_waive
 from kingbus.source.monitor.group_role import configured_group_role, list_members_with_role
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.choice import decode_optional_gtid_set, encode_optional_gtid_set
-from kingbus.state.command import MIN_VERSION_FOR_COPIES, MIN_VERSION_FOR_UNCHECKED_SOURCE
+from kingbus.state.command import MIN_VERSION_FOR_COPIES, MIN_VERSION_FOR_READER_STOPS, MIN_VERSION_FOR_UNCHECKED_SOURCE
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.hosting import judge_source_hosting
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF, PROMOTION_SOURCE_SWITCHED
+from kingbus.state.reader_stops import add_reader_stops, describe_reader_stops
 from kingbus.texts import escape_and_truncate, format_instance_seed_command, format_promotion_command, quote_shell_word
 
 _log = get_logger("admin")
@@ -119,6 +120,9 @@ class SourceFailover:
             # An older guard replaces only a source that the relay does not reach.
             return [PromotionAssessment(address=request.to, verdict="unreachable", reason="its disk hangs")]
         context = _build_failover_context(request)
+        if request.planned:
+            # A switchover sends `accept_loss` only because the old source still takes writes. Advice must not have it.
+            context = replace(context, is_planned=True, accepts_loss=False)
         addresses = candidate_source_addresses(stored, self._relay.state.source)
         logins = [
             _build_candidate_login(stored, password, each, request, is_trusted=request.send_password)
@@ -187,6 +191,18 @@ class SourceFailover:
             choice = _build_source_choice(examined, request, waived)
             if self._receiver.records.lowest_version() >= MIN_VERSION_FOR_UNCHECKED_SOURCE:
                 choice.is_unchecked = leaves_checks_to_receiver(examined, context)
+            reason = _describe_anonymous_part(examined)
+            if (
+                context.is_planned
+                and examined.relay_source_state.anonymous_part.unread_from
+                and not choice.is_unchecked
+            ):
+                _raise_if_candidate_refused(examined.source_decision, ())
+            has_stops = self._receiver.records.lowest_version() >= MIN_VERSION_FOR_READER_STOPS
+            if request.accept_unproven:
+                self.accept_other_columns(choice, is_new_epoch=not is_current_source(info, self._relay.state.source))
+            elif reason and has_stops and not choice.is_unchecked:
+                add_reader_stops(choice, [ReaderStop(reason=reason)])
             await self._record_copy(examined, choice)
             await self._receiver.records.waive(left_out)
             # Record the new source with a compare-and-set on the `SourceChoice` record. The write fails if that record
@@ -214,11 +230,7 @@ class SourceFailover:
             )
         if left_out:
             notes.append(f"left out: {escape_and_truncate(str(left_out), 500)}. No reader gets these transactions")
-        notes += _describe_other_columns(examined)
-        if (part := examined.relay_source_state.anonymous_part).has_anonymous_changes:
-            notes.append(f"{address} {part.describe(GtidSet())}. Readers need a new snapshot of any changed table")
-        elif part.unread_from and not choice.is_unchecked:
-            notes.append(f"whatever {address} changed by itself before gtid_mode=ON is unknown, and readers lack it")
+        notes += _describe_what_readers_lack(examined, choice, has_stops=has_stops)
         notes += describe_earlier_waiver(examined.relay_source_state, info, waived_before)
         is_drained = last.former is not None and last.former.info is not None
         if loss and not is_drained and address != before.address:
@@ -234,6 +246,24 @@ class SourceFailover:
                 f"them with `{format_instance_seed_command(can_clone=can_clone)} --from {quote_shell_word(address)}`"
             )
         return address, notes + await self.wait_for_first_event(address, answer_at)
+
+    def accept_other_columns(self, choice: SourceChoice, *, is_new_epoch: bool) -> None:
+        """Note in `choice` that the operator has prepared the readers for whichever columns the new source has."""
+        if self._receiver.records.lowest_version() >= MIN_VERSION_FOR_READER_STOPS:
+            choice.columns_from_epoch = self._relay.state.epoch + is_new_epoch
+
+    async def lift_reader_stops(self, request: schema.Failover) -> list[str]:
+        """Let readers pass their stops, if the request names the present source and accepts that. Return a note."""
+        choice = self._relay.state.choice
+        if choice is None or not (choice.reader_stops and request.accept_unproven and request.to == choice.address):
+            return []
+        stops = list(choice.reader_stops)
+
+        def lift(wanted: SourceChoice) -> None:
+            del wanted.reader_stops[: len(stops)]
+
+        await self._receiver.records.update_source_choice(lift)
+        return [f"readers may now go on, although {describe_reader_stops(stops)}"]
 
     async def _record_copy(self, examined: ServerExamination, choice: SourceChoice) -> None:
         """Record a copy, and let the new source's `choice` follow that record.
@@ -584,17 +614,31 @@ def warn_of_waiting_commits(old: SourceInfo, new: SourceInfo) -> list[str]:
     return [text]
 
 
-def _describe_other_columns(examined: ServerExamination) -> list[str]:
-    """Return a note on the other columns that have not held up a failover."""
-    report = examined.report
-    if report.proof is None or not report.proof.other_columns:
-        return []
-    text = (
-        f"{report.address} has other columns in {name_tables_with_differences(report.proof.other_columns)}, and "
-        "readers get no statement for that. They may store wrong values from now on. Change the table at replicas, "
-        "let connectors that track the schema read it anew, and check the rows that were written meanwhile"
-    )
-    return [text]
+def _describe_anonymous_part(examined: ServerExamination) -> str:
+    """Return why readers may lack what the new source changed before `gtid_mode=ON`, or "" if that is settled."""
+    known, info = examined.relay_source_state, examined.report.info
+    assert info is not None
+    part = known.anonymous_part
+    if known.has_settled_on(info):
+        return ""
+    if part.has_anonymous_changes:
+        return f"{info.address} {part.describe(GtidSet())}"
+    return f"it is unknown what {info.address} changed by itself before gtid_mode=ON" if part.unread_from else ""
+
+
+def _describe_what_readers_lack(examined: ServerExamination, choice: SourceChoice, *, has_stops: bool) -> list[str]:
+    """Return notes on the other columns and anonymous transactions that have not held up a failover."""
+    report, notes = examined.report, []
+    stopped = "Readers get an error instead of wrong rows, and `kingbus status` then says how to go on"
+    if report.proof is not None and report.proof.other_columns:
+        then = stopped if has_stops else "Readers may store wrong values, unless you make the same change there"
+        notes.append(
+            f"{report.address} has other columns in {name_tables_with_differences(report.proof.other_columns)}. {then}"
+        )
+    if not choice.is_unchecked and (reason := _describe_anonymous_part(examined)):
+        is_stopped = any(each.reason == reason for each in choice.reader_stops)
+        notes.append(f"{reason}. {stopped if is_stopped else 'Readers need a new snapshot of any changed table'}")
+    return notes
 
 
 def _build_failover_context(request: schema.Accepting) -> SourceDecisionContext:

@@ -75,6 +75,7 @@ from kingbus.servers.errors import ServerConnectionLostError, ServerError, Serve
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.server import OperatorAccount
+from kingbus.source.choice.codes import UNLISTED_CODE
 from kingbus.source.choice.fitness import PromotionAssessment, channel_connects_to, newer_version_warning
 from kingbus.state.leftovers import EVENTS
 from kingbus.state.promotion import (
@@ -204,6 +205,7 @@ class Promotion:
         self._may_be_changed = False
         self._has_changed = False
         self._was_refused = False
+        self._has_compared_columns = False
         self._held_up_at: float | None = None
         self._relay_lost_at: float | None = None
         self._stall, self._pause, self._rate = StallClock(options.clock), WritePause(), ApplyRate()
@@ -307,6 +309,8 @@ class Promotion:
             self._observed_at, self._relay_lost_at = self._options.clock(), None
             self._note_progress(observed)
             step = steps.next_promotion_step(observed)
+            if observed.verdict.code == UNLISTED_CODE and self._awaits_comparison(observed.relay, observed.old):
+                return f"{observed.verdict.reason}. {observed.verdict.hint}"
             if self._record is None and self._record_promotion_start(observed).is_cut_off != observed.is_cut_off:
                 observed = self._observed = replace(observed, is_cut_off=not observed.is_cut_off)
                 step = steps.next_promotion_step(observed)
@@ -526,6 +530,11 @@ class Promotion:
         is_own = last is not None and last.state in OPEN and last.candidate == self._to
         return self._options.by_guard or (last is not None and is_own and last.is_cut_off)
 
+    def _awaits_comparison(self, relay: RelayState, old: OldSourceState) -> bool:
+        """Return whether this is a switchover, and the relay has yet to compare the candidate's tables."""
+        is_outage = self._options.by_guard or old.state is None or self._was_source_lost_under_semi_sync(relay)
+        return not (is_outage or relay.is_changed or self._has_compared_columns)
+
     def _fetch_candidate_assessment(
         self, relay: RelayState, new: DatabaseServerFacts, old: OldSourceState
     ) -> PromotionAssessment:
@@ -535,16 +544,24 @@ class Promotion:
         anyway. So after the first request, the relay is asked only while the replica lags or there is an error. A guard
         that replaces a dead source needs no first request: it has chosen by an earlier verdict, and a late refusal
         interrupts no writes.
+
+        A switchover also asks until the relay has compared the tables' columns.
         """
+        is_planned = self._awaits_comparison(relay, old)
         is_judged = self._observed is not None or (
             self._findings is not None and old.reach is OldSourceReachability.LOST and not relay.is_changed
         )
         is_amiss = relay.status == "error" if relay.is_changed else self._was_refused
-        if not is_judged or is_amiss or subtract_gtids_for_server_flavor(new, relay.required_gtids, new.executed):
+        lags = subtract_gtids_for_server_flavor(new, relay.required_gtids, new.executed)
+        if not is_judged or is_amiss or is_planned or lags:
             ask = partial(
-                self._relay.fetch_candidate_verdict, with_old_source=self._was_refused and not relay.is_changed
+                self._relay.fetch_candidate_verdict,
+                with_old_source=self._was_refused and not relay.is_changed,
+                is_planned=is_planned,
             )
-            return wait_unless_overdue(ask, self._is_overdue, f"the relay is still examining {self._to}")
+            verdict = wait_unless_overdue(ask, self._is_overdue, f"the relay is still examining {self._to}")
+            self._has_compared_columns |= is_planned and verdict.verdict == "ready" and verdict.code != UNLISTED_CODE
+            return verdict
         return PromotionAssessment(verdict="ready")
 
     def _start_polling_old_sources(self, relay: RelayState) -> None:

@@ -54,7 +54,9 @@ class FailoverRequest:
             body["promotion"] = self.promotion_id
         return body
 
-    def compare_candidate_with_relay(self, api: AdminClient, *, ignores_old_source: bool = False) -> CandidateData:
+    def compare_candidate_with_relay(
+        self, api: AdminClient, *, ignores_old_source: bool = False, is_planned: bool = False
+    ) -> CandidateData:
         """Ask the relay to compare the transactions of the prospective new source with its own binlog, and return its
         verdict on whether that server can become the source.
         """
@@ -67,6 +69,7 @@ class FailoverRequest:
             # Allow the relay to log in to this server with the password of its replication account, because the
             # operator has chosen the server as the next source.
             send_password=True,
+            planned=is_planned or None,
             channel=self.channel,
             seconds=API_REQUEST_SECONDS_MAX,
         )

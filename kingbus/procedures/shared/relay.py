@@ -71,13 +71,15 @@ class PromotionRelayClient:
         status = self._member.api.get_binlog_syncer_status(channel=self._channel, seconds=seconds)
         return relay_state(status, self.sources["nodes"], to=self._request.candidate_address)
 
-    def fetch_candidate_verdict(self, *, with_old_source: bool) -> PromotionAssessment:
+    def fetch_candidate_verdict(self, *, with_old_source: bool, is_planned: bool = False) -> PromotionAssessment:
         """Ask the relay whether the replica being promoted has the transactions needed to become the source.
 
         With `with_old_source`, the relay also checks the old source for transactions that would be lost, which may take
-        a second. The actual switch always makes that check.
+        a second. The actual switch always makes that check. With `is_planned`, it compares the tables' columns too.
         """
-        found = self._request.compare_candidate_with_relay(self._member.api, ignores_old_source=not with_old_source)
+        found = self._request.compare_candidate_with_relay(
+            self._member.api, ignores_old_source=not with_old_source, is_planned=is_planned
+        )
         # Reject a replica that lacks some of the relay's transactions and already has client writes of its own, because
         # the two may conflict.
         is_in_use = found.get("code") == "stray" and found["extra_transactions"]

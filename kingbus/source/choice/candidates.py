@@ -25,7 +25,7 @@ from kingbus.security.secrets import Secret
 from kingbus.servers.errors import SourceBusyError
 from kingbus.servers.server_info import SourceInfo, placeholder_source_info, source_setting_warnings
 from kingbus.servers.wire.clear_login import SEND_PASSWORD_OPTION, PasswordWithheldError
-from kingbus.source.choice.codes import SourceDecisionCode
+from kingbus.source.choice.codes import UNLISTED_CODE, SourceDecisionCode
 from kingbus.source.choice.decision import SourceDecision
 from kingbus.source.choice.differences import find_missing_gtids
 from kingbus.source.choice.fitness import PromotionAssessment, PromotionVerdict, rank_for_failover
@@ -128,10 +128,11 @@ def examination_to_assessment(examined: ServerExamination) -> PromotionAssessmen
         return PromotionAssessment(
             address=report.address, verdict="unchecked", code=PASSWORD_WITHHELD_CODE, reason=str(report.failure)
         )
+    is_unlisted = decision.code == SourceDecisionCode.UNCOMPARED and known.anonymous_part.unread_from
     found = PromotionAssessment(
         address=report.address,
         verdict=_VERDICT_BY_DECISION_CODE.get(decision.code, "ready" if decision.allows_replication else "unfit"),
-        code=decision.code.value,
+        code=UNLISTED_CODE if is_unlisted else decision.code.value,
         reason=decision.text,
         hint=decision.hint,
         hint_erases=decision.effect is Effect.ERASES,
@@ -305,7 +306,7 @@ class SourceCandidateChecker:
                 lambda: context,
                 compare_seconds=COMPARE_SECONDS_MAX,
                 read_seconds=BRIEF_READ_SECONDS,
-                waits=False,
+                waits=context.is_planned,
             )
             found[login.address] = examination_to_assessment(examined)
 

@@ -3,8 +3,12 @@ values, so they must not change.
 """
 
 from enum import StrEnum
+from typing import Final
 
 from kingbus.state import choice
+
+UNLISTED_CODE: Final = "unlisted"
+"""The result code for a candidate whose transactions from before `gtid_mode=ON` have not all been listed yet."""
 
 
 class SourceDecisionCode(StrEnum):

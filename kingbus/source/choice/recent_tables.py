@@ -1,7 +1,7 @@
 """With GTIDs, compares the columns of each table that the relay's last transactions write with a new server's.
 
 The window is that of a relay without GTIDs, and for each table its last transaction counts. One dump fetches the
-server's copies. What is not compared in time, or cannot be compared, decides nothing.
+server's copies. What is not compared in time, or cannot be compared, is left to `stream.column_watch`.
 """
 
 import contextlib
@@ -31,7 +31,7 @@ from kingbus.source.choice.samples import DumpPacketReader, build_transaction_fe
 
 SECONDS_MAX: Final = 5.0
 HURRIED_SECONDS_MAX: Final = 0.5
-"""The limit while applications may be waiting: with semi-sync, or at a failover in an outage."""
+"""The limit while the commits at the source's address may be waiting for semi-sync."""
 _EVENTS_MAX: Final = 1000
 _TABLE_EVENT_TYPES: Final = frozenset({EventType.TABLE_MAP, EventType.TRANSACTION_PAYLOAD})
 
@@ -44,12 +44,11 @@ class _LastWrite(NamedTuple):
 
 
 def allot_seconds(known: RelaySourceState, info: SourceInfo, context: SourceDecisionContext) -> float:
-    """Return how long the tables may be compared. A promotion and the ranking of candidates spend no time on it."""
+    """Return how long the tables may be compared. An outage and the ranking of candidates spend no time on it."""
     is_at_address = info.address == known.choice.address
-    if known.has_settled_on(info) or not (is_at_address or context.is_switch_by_hand):
+    if known.has_settled_on(info) or not (is_at_address or context.is_planned):
         return 0
-    is_hurried = known.config.semi_sync or not (is_at_address or context.is_planned)
-    return HURRIED_SECONDS_MAX if is_hurried else SECONDS_MAX
+    return HURRIED_SECONDS_MAX if known.config.semi_sync and is_at_address else SECONDS_MAX
 
 
 async def compare_recent_tables(

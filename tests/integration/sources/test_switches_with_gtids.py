@@ -84,7 +84,7 @@ def test_an_hour_of_heartbeats_hides_no_other_columns(world, release):
     wait_for_last_row(node, green)
 
 
-@pytest.mark.parametrize("situation", ["planned", "outage", "unpromoted"])
+@pytest.mark.parametrize("situation", ["promoted", "outage", "unpromoted"])
 def test_at_another_address_only_a_planned_switch_is_refused_for_other_columns(world, modern, situation):
     blue, green, door, node = widen_at_green(world, modern, beats=1)
     blue.execute("SET GLOBAL read_only = ON")
@@ -94,9 +94,13 @@ def test_at_another_address_only_a_planned_switch_is_refused_for_other_columns(w
         blue.kill9()
         door.cut()
     done = node.command("source", "failover", "--to", address(green))
-    assert NAMED in done.stderr and done.returncode == (situation == "planned")
-    if situation == "planned":
-        follow(node, done.stderr)
+    assert done.returncode == (situation != "outage")
+    if situation == "outage":
+        green.execute("INSERT INTO shop.narrow VALUES (3000000000)")
+        wait_for(lambda: NAMED in node.command("status").stdout, what="the stop of the readers")
+    else:
+        assert NAMED in done.stderr
+        node.command("source", "failover", "--to", address(green), "--accept-unproven").check_returncode()
 
 
 @pytest.mark.parametrize("statement", [BEAT, "TRUNCATE TABLE shop.t"])
@@ -168,3 +172,24 @@ def test_give_up_names_the_end_of_an_xa_transaction(world, modern):
         source.execute(statement)
     wait_received(node, source)
     assert "XA ROLLBACK" in node.command("source", "give-up", source.gtid_executed(), "--dry-run").stdout
+
+
+def test_errant_transactions_do_not_excuse_other_rows_under_one_of_the_relays_gtids(world):
+    blue = primary(world, installations.mariadb())
+    green = standby(world, blue, 2, "gtid_strict_mode=OFF")
+    _, node = relay(world, blue)
+    blue.execute("CREATE TABLE shop.t (id INT PRIMARY KEY)")
+    blue.execute("INSERT INTO shop.t VALUES (1), (2)")
+    green.wait_for_gtids(blue.gtid_executed())
+    promote(green)
+    green.execute("SET gtid_domain_id = 7")
+    green.execute("CREATE INDEX again ON shop.t (id)")
+    errant = green.value("SELECT @@last_gtid")
+    green.execute("SET gtid_domain_id = 0, server_id = 1")
+    for number, server in enumerate((blue, green), 1):
+        server.execute("SET timestamp = 1800000000")
+        server.execute(f"DELETE FROM shop.t WHERE id = {number}")
+    wait_received(node, blue)
+    blue.kill9()
+    refused = node.command("source", "failover", "--to", address(green), "--accept-errant", errant)
+    assert refused.returncode == 1 and "changes other rows there" in " ".join(refused.stderr.split())

@@ -721,8 +721,8 @@ groups:
         become the source has errant transactions, which the old source never had{{ end }}{{ if eq $labels.code
         "stray" }}a server that was promoted to source lacks transactions that the relay has stored{{
         end }}{{ if eq $labels.code "abandoned" }}a database server has a transaction whose loss an operator
-        has already accepted{{ end }}{{ if eq $labels.code "unproven" }}a database server has a transaction,
-        but refuses to send it to the relay for comparison{{ end }}'
+        has already accepted{{ end }}{{ if eq $labels.code "unproven" }}a new source cannot be shown to
+        have the transactions and the columns that the readers have{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusSemiSyncOff
     expr: |-

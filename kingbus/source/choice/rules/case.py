@@ -321,12 +321,8 @@ class CandidateSourceServer:
 
     @cached_property
     def must_have_same_columns(self) -> bool:
-        """Whether other columns would need a decision.
-
-        At another address, only a planned switch to a server that has taken over is held up. A promotion, or a script
-        in an outage, must go through, and gets a note.
-        """
-        is_held_up = self.is_at_address or (self.context.is_planned and self.appears_promoted)
+        """Whether other columns need a decision. A failover in an outage goes through, and only readers stop."""
+        is_held_up = self.is_at_address or self.context.is_planned
         return is_held_up and (self.known.awaits_checks(self.info) or not self.shares_gtids_with_source)
 
     @cached_property
