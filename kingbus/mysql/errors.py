@@ -27,6 +27,7 @@ class DumpStopReason(Enum):
     GAP_REACHED = auto()
     REPLICA_AHEAD = auto()
     SHARED_NAME = auto()
+    READER_STOP = auto()
 
 
 class MySQLError(KingbusError):

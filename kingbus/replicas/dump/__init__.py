@@ -15,6 +15,7 @@ COM_BINLOG_DUMP_GTID.
 | `same_server` | refusal of a replica with the source's identity |
 | `dump`, `session` | the sending loop, and the choice of events to send |
 | `gap_stops` | the error for a replica that needs transactions the relay never received |
+| `reader_stops` | the error before a transaction of a new source that the reader would misread |
 | `mariadb_gaps` | on which side of a gap without a GTID set a MariaDB replica is |
 | `unreceived_files` | where the log goes on after a file that never came |
 | `made_events`, `adapter` | generated events, and replacement of unsupported events |

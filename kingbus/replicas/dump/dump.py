@@ -45,6 +45,7 @@ from kingbus.replicas.dump.gap_stops import list_pauses_before_error
 from kingbus.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent
 from kingbus.replicas.dump.next_packets import NewlyCommittedPackets
 from kingbus.replicas.dump.output import ACK_REQUEST_INTERVAL_SECONDS, DumpOutput, DumpSink
+from kingbus.replicas.dump.reader_stops import build_stop_error, select_stops_in_batch
 from kingbus.replicas.dump.request import (
     STATE_ALL_SENT,
     STATE_FINISHED_FILE,
@@ -436,6 +437,8 @@ class _BinlogDumpSender:
             raise refusal
         if session.batch_has_start_or_until_gtid(row):
             session.locate_start_and_until_gtids(row, await self._read_batch_cached(row))
+        if state.reader_stops:
+            await self._end_at_reader_stop(row, first, file)
         if not session.skip_row_if_not_needed(row, first, file):
             await self._pace.pause_for_semi_sync_commits(row.batch_row.bytes)
             if self._out.can_send_from_file and session.can_send_row_unchanged(row, first, file):
@@ -453,6 +456,25 @@ class _BinlogDumpSender:
         self._index, self._packet = row.index, row.batch_row.packets
         self._progress.file, self._progress.position = file.served_name, session.position
         return True
+
+    async def _end_at_reader_stop(self, row: IndexedBatchMetadata, first: int, file: FileRow) -> None:
+        """If the batch has a transaction that this reader would misread, send what precedes it, and end the dump."""
+        state = self._relay.state
+        for stop in select_stops_in_batch(state.reader_stops, self._request, file, row.batch_row):
+            batch = await self._read_batch_cached(row)
+            packet = batch.find_packet_at_position(stop.position)
+            if packet is None or packet < first or self.session.skips(batch.last_gtid_before_packet(packet + 1)):
+                continue
+            if packet > first:
+                row = truncate_batch_at_position(row, batch, stop.position)
+                try:
+                    await self._send_selected_packets(
+                        self.session.select_pieces_to_send(row, batch, first, file, state), batch, row
+                    )
+                except UnfilterableTransactionError as error:
+                    raise await self._build_unfilterable_error(error, row, batch) from None
+            await self._out.flush()
+            raise build_stop_error(stop)
 
     async def _build_unfilterable_error(
         self, error: UnfilterableTransactionError, row: IndexedBatchMetadata, batch: DecodedEventBatch
@@ -648,6 +670,9 @@ class _BinlogDumpSender:
         `shared_sender.CaughtUpDump`.
         """
         end, progress, out = packets.end, self._progress, self._out
+        stops = self._relay.state.reader_stops
+        if stops and any(self.place.position <= each.position < end.position for each in stops):
+            return False
         taken = None if self._request.list_change.is_pending else self.session.take(packets)
         if taken is None:
             return False

@@ -37,7 +37,8 @@ def list_pauses_before_error(request: DumpRequest, error: errors.MySQLError, sil
     """
     left = DELIVERY_SECONDS - silent_seconds
     has_queue = request.is_library and not request.non_blocking
-    if error.stop is not errors.DumpStopReason.GAP_REACHED or not has_queue or left <= 0:
+    follows_rows = error.stop in {errors.DumpStopReason.GAP_REACHED, errors.DumpStopReason.READER_STOP}
+    if not follows_rows or not has_queue or left <= 0:
         return []
     if not request.heartbeat_period_s:
         return [left]

@@ -516,6 +516,10 @@ class DumpSession:
             self._met = excluded is not None and excluded.meets(decode_cached_gtid_set(row.batch_row.gtids))
         return self._met
 
+    def skips(self, gtid: tuple[bytes, str, int] | None) -> bool:
+        """Return whether the replica is not sent this transaction, as when it already has it."""
+        return self._excluded is not None and gtid is not None and self._excluded.contains_gtid(*gtid)
+
     def advance_past_batch(self, row: IndexedBatchMetadata) -> None:
         """Move the dump's binlog position to the end of a batch of events that was sent completely."""
         self.position = row.batch_row.end_position

@@ -878,7 +878,7 @@ class SourceExaminer:
         if is_current_source(info, known.source):
             return False
         is_moved = found.report.address == known.choice.address and not known.has_settled_on(info)
-        return (is_moved or context.is_switch_by_hand) and self._lacks_anonymous_part(known, info)
+        return (is_moved or context.is_failover) and self._lacks_anonymous_part(known, info)
 
     async def _list_anonymous_part(
         self, login: SourceLoginParameters, known: RelaySourceState, info: SourceInfo, seconds: float

@@ -3,12 +3,14 @@
 import re
 
 import pytest
+from pymysql import OperationalError
 
 from tests.support.installations import MYSQL_80, release
 from tests.support.proxy import Proxy
 from tests.support.scenes.failover import address, promote
 from tests.support.scenes.gtid_changes import ask, ask_for_gtids, insert, read, wait_for_change
 from tests.support.scenes.pass_through import make_scene
+from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 
 pytestmark = [pytest.mark.mysql, pytest.mark.filterwarnings("ignore:'db' is deprecated")]
@@ -123,3 +125,22 @@ def test_another_leader_goes_on_inside_the_mixed_file_after_an_unproven_switch(w
         slow.rate = None
         pair.scene.node.start()
         pair.expect([3, 4, 5, 50, 6, 9])
+
+
+@pytest.mark.parametrize("has_changes", [True, nightly(False)])
+def test_in_an_outage_readers_stop_where_they_would_lack_changes_of_green(world, has_changes):
+    pair = Pair(world)
+    pair.green.execute("INSERT INTO shop.t (id) VALUES (100)" if has_changes else "FLUSH PRIVILEGES")
+    set_mode(pair.green, "ON_PERMISSIVE")
+    pair.change_blue_and_relay()
+    pair.take_over()
+    pair.blue.kill9()
+    done = pair.fail_over()
+    assert not done.returncode, done.stderr
+    if has_changes:
+        node, last = pair.scene.node, f"{pair.green.server_uuid()}:1"
+        wait_for(lambda: node.receiver_status()["current_gtid"] == last, what="green's row")
+        with pytest.raises(OperationalError, match=r"1236.*rows of shop\.t"):
+            read(pair.scene, pair.offset)
+        pair.fail_over("--accept-unproven").check_returncode()
+    pair.expect([3, 4, 5, 9])
