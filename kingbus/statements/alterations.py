@@ -19,8 +19,7 @@ from kingbus.statements.reader import (
     iter_possible_sql_dialects,
     make_unparsable_statement_error,
 )
-from kingbus.statements.statement import ALL_TABLES, ParsedBinlogStatement, QualifiedTableName
-from kingbus.statements.table_definitions import parse_table_ddl_body
+from kingbus.statements.statement import ParsedBinlogStatement, QualifiedTableName
 
 UNPARSABLE_DDL_REASON: Final = "kingbus cannot read it"
 _CHARSET_CONVERSION_REASON: Final = "it converts the character set of all text columns"
@@ -138,33 +137,6 @@ def analyze_ddl_effects(statement: ParsedBinlogStatement) -> DdlTableEffects:
         adds_constraint="UNIQUE" in statement.modifier_keywords,
         changes_primary_key=statement.object_kind == "INDEX" and "`PRIMARY`" in statement.text.upper(),
     )
-
-
-def find_cascading_parents(statement: ParsedBinlogStatement) -> list[QualifiedTableName]:
-    """List the tables whose updates and deletes may cascade differently after this ALTER TABLE.
-
-    A dropped key names no parent, so it stands for all tables of the schema.
-    """
-    if not any(word in statement.text.upper() for word in ("FOREIGN", "REFERENCES", "CONSTRAINT")):
-        return []
-    dialect = SqlDialect(sql_mode=statement.sql_mode, charset=UTF8MB4_COLLATION_ID)
-    whole_schema = [QualifiedTableName(each.schema, ALL_TABLES) for each in statement.tables[:1]]
-    try:
-        reader = StatementTokenCursor(statement.text.encode(errors="replace"), statement.default_schema, dialect)
-        head = StatementParser(reader)
-        if head.parse_and_classify() is StatementEffect.UNREADABLE or not head.names:
-            return whole_schema
-        keys = parse_table_ddl_body(reader, head.names[0], is_new=False).foreign_keys
-        reader.index = head.names[0].end
-        while reader.has_more_tokens:
-            if reader.consume_token() == "DROP" and reader.peek_keyword() in {"FOREIGN", "CONSTRAINT"}:
-                break
-        else:
-            whole_schema = []
-    except UnfilterableStatementError:
-        return whole_schema
-    parents = [each.referenced_table for each in keys if each.has_cascading_action]
-    return whole_schema + [QualifiedTableName(each.schema_name, each.table) for each in parents]
 
 
 class _TableDdlParser:

@@ -6,7 +6,7 @@ No application reads them, so it does not matter which server's copy a replica h
 
 import re
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum, auto
 from typing import Final
 
@@ -16,6 +16,9 @@ from kingbus.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.binlog.mariadb import FLAG_STANDALONE, MariaDBGtid
 from kingbus.binlog.payload import TransactionPayloadDecompressor
 from kingbus.binlog.table_map import read_schema_and_table
+from kingbus.mysql.providers import Provider
+from kingbus.statements.additions import Addition, read_addition
+from kingbus.statements.parser import StatementEffect
 from kingbus.statements.reach import find_referenced_objects
 from kingbus.statements.redefinitions import Redefinition, list_redefinitions
 from kingbus.statements.statement import (
@@ -27,8 +30,13 @@ from kingbus.statements.statement import (
     parse_query_event,
 )
 
-_PROVIDER_TABLE_PATTERN: Final = re.compile(r"rds_.*|__.*__|heartbeat|ha_health_check")
-"""The tables in `mysql` of Amazon RDS and Aurora, Azure, Google Cloud SQL and Alibaba Cloud."""
+_PROVIDERS_BY_TABLE_PATTERN: Final = {
+    re.compile(r"rds_.*"): frozenset({Provider.RDS, Provider.AURORA}),
+    re.compile(r"__.*__"): frozenset({Provider.AZURE}),
+    re.compile(r"heartbeat"): frozenset({Provider.CLOUD_SQL}),
+    re.compile(r"ha_health_check"): frozenset({Provider.ALIBABA}),
+}
+"""The tables that providers keep in the schema `mysql`."""
 _SERVER_SCHEMAS: Final = frozenset({"mysql", "information_schema", "performance_schema"})
 _MAINTENANCE_VERBS: Final = frozenset({"FLUSH", "ANALYZE", "OPTIMIZE"})
 _ANALYZED_DML_PATTERN: Final = re.compile(r"\s*ANALYZE\s+(FORMAT|UPDATE|DELETE|INSERT|REPLACE)\b", re.IGNORECASE)
@@ -40,7 +48,7 @@ class Weight(IntEnum):
     """How much a transaction matters to those who read the log."""
 
     BOOKKEEPING = auto()
-    """It changes only a provider's tables."""
+    """It changes only tables that are named like a provider's."""
     MAINTENANCE = auto()
     """It is empty, or changes no row, definition or account, like FLUSH."""
     CHANGE = auto()
@@ -59,16 +67,28 @@ class TransactionSummary:
     """Whether that change is DDL."""
     is_dml_statement: bool = False
     """Whether it is an INSERT, UPDATE or DELETE that was logged as text, and so may have changed no row."""
-    is_creation: bool = False
-    """Whether it is a CREATE."""
     redefinitions: tuple[Redefinition, ...] = ()
+    addition: Addition | None = None
+    providers: frozenset[Provider] = frozenset()
+    """Those whose bookkeeping it can be. At any other server, these tables are an application's."""
 
 
 UNREAD: Final = TransactionSummary(Weight.CHANGE, "a transaction that could not be read")
 
 
+def _find_providers(table: QualifiedTableName) -> frozenset[Provider]:
+    found = (each for pattern, each in _PROVIDERS_BY_TABLE_PATTERN.items() if pattern.fullmatch(table.name))
+    return next(found, frozenset()) if table.schema == "mysql" else frozenset()
+
+
 def is_provider_table(table: QualifiedTableName) -> bool:
-    return table.schema == "mysql" and _PROVIDER_TABLE_PATTERN.fullmatch(table.name) is not None
+    return bool(_find_providers(table))
+
+
+def may_define_objects(statement: ParsedBinlogStatement) -> bool:
+    """Return whether the statement may be DDL on anything but accounts and a provider's tables."""
+    is_ddl = statement.effect in {StatementEffect.DEFINES, StatementEffect.EMPTIES, StatementEffect.ALTERS}
+    return statement.is_unparsable or (is_ddl and summarize_statement(statement).weight is Weight.CHANGE)
 
 
 def unpack_compressed_events(events: Iterable[bytes]) -> Iterator[bytes]:
@@ -103,6 +123,8 @@ def summarize_transaction(events: Iterable[bytes]) -> TransactionSummary:
                 part = TransactionSummary(Weight.CHANGE, "an INCIDENT event")
             if part is not None and (found is None or part.weight > found.weight):
                 found = part
+            elif part is not None and found is not None and part.weight is found.weight:
+                found = replace(found, providers=found.providers & part.providers)
             if ends or kind == EventType.XID or (found is not None and found.weight is Weight.CHANGE):
                 return found or TransactionSummary(Weight.MAINTENANCE, "an empty transaction")
     except MalformedEventError, IndexError:
@@ -116,8 +138,9 @@ def _summarize_rows(table_map: bytes) -> TransactionSummary:
 
 
 def summarize_table_rows(table: QualifiedTableName) -> TransactionSummary:
-    weight = Weight.BOOKKEEPING if is_provider_table(table) else Weight.CHANGE
-    return TransactionSummary(weight, f"rows of {table}", table)
+    providers = _find_providers(table)
+    weight = Weight.BOOKKEEPING if providers else Weight.CHANGE
+    return TransactionSummary(weight, f"rows of {table}", table, providers=providers)
 
 
 def summarize_statement(statement: ParsedBinlogStatement) -> TransactionSummary:
@@ -131,8 +154,9 @@ def summarize_statement(statement: ParsedBinlogStatement) -> TransactionSummary:
     weight = Weight.BOOKKEEPING if is_own else Weight.CHANGE
     is_ddl = statement.kind == CHANGE_KIND_DDL
     is_dml = bool(statement.kind) and not is_ddl
-    table, is_creation = tables[0] if tables else None, statement.verb == "CREATE"
-    return TransactionSummary(weight, text, table, is_ddl, is_dml, is_creation, list_redefinitions(statement))
+    providers = frozenset.intersection(*map(_find_providers, tables)) if is_own else frozenset[Provider]()
+    table, addition = tables[0] if tables else None, read_addition(statement)
+    return TransactionSummary(weight, text, table, is_ddl, is_dml, list_redefinitions(statement), addition, providers)
 
 
 def _may_run_stored_code(statement: ParsedBinlogStatement) -> bool:

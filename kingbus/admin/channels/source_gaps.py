@@ -8,6 +8,8 @@ from the replication error, and checks the server again first.
 
 import contextlib
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
 from typing import Final
 
 import trio
@@ -17,11 +19,12 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.gtid_texts import split_into_arguments
 from kingbus.log import get_logger
-from kingbus.pb.command_pb2 import AcceptGap, Command, HistoryDiffers, SourceConfig
+from kingbus.pb.command_pb2 import AcceptGap, Command, HistoryDiffers, SourceChoice, SourceConfig
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.security.secrets import Secret
 from kingbus.servers.server_info import SourceInfo
 from kingbus.source.choice.candidates import CANDIDATE_QUERY_SECONDS_MAX, COMPARE_SECONDS_MAX, SourceCheckError
+from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.differences import find_missing_gtids, is_source_safe_without_gtids
 from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.history import (
@@ -68,8 +71,8 @@ class GtidGapResolver:
         The server to which a failover was last refused comes first, even if it is not configured. The current source
         and the other configured addresses follow.
         """
-        refused = self._receiver.candidates.refused
-        found = {} if refused is None else {refused.address: refused}
+        refused = self._receiver.candidates.refused, self._receiver.inquiry.gap_login
+        found = {each.address: each for each in refused if each is not None}
         for address in (self._receiver.records.choice(stored).address, *stored.addresses):
             found.setdefault(address, SourceLoginParameters(config=stored, address=address, password=Secret(password)))
         return list(found.values())
@@ -255,13 +258,14 @@ class GtidGapResolver:
         Raises ConflictError unless `gtids` is exactly the missing set, so that no available transaction is dropped.
         Also raises it while the relay replicates from another server (`running`) that has the transactions. If the
         source itself has lost transactions, `gtids` must instead be that lost set. They may also be the errant
-        transactions for which a new server is refused.
+        transactions for which a new server is refused, or the own ones of a server that will never get some of the
+        relay's, which are then given up.
         """
         differs = self._find_history_difference(gtids, running=running)
         if differs is not None:
             await self._accept_diverged_source_history(differs, stored, password, gtids)
             return
-        errant_at = await self._find_server_with_errant(stored, password, gtids)
+        errant_at, stray = await self._find_server_with_errant(stored, password, gtids)
         info = errant_at or await self._find_server_with_gap(stored, password, gtids)
         state = self._relay.state
         if state.is_empty:
@@ -289,9 +293,18 @@ class GtidGapResolver:
                 "or replicate from a server that still has these transactions",
             )
         keeps = self._receiver.records.lowest_version() >= MIN_VERSION_FOR_FILES_BEFORE_GAP
-        await self._propose(Command(accept_gap=AcceptGap(gtids=missing.encode(), keeps_files=keeps)))
+        passed = GtidSet()
+        if errant_at is not None:
+            missing, passed = create_server_gtid_comparer(info).plan_gap_for_errant(missing, state.executed)
+        with self._receiver.suspend_replication():
+            # The gap comes first, because any leader would go on past transactions that are merely accepted.
+            await self._propose(Command(accept_gap=AcceptGap(gtids=missing.encode(), keeps_files=keeps)))
+            if passed:
+                await self._receiver.records.update_source_choice(partial(_add_accepted, passed))
         _log.warning("a gap was accepted", gtids=str(missing), source=info.address)
-        if stored.started:
+        if stray:
+            await self.give_up_transactions(stored, password, stray)
+        elif stored.started:
             # Replication stopped when it found the purged transactions, and waits for a configuration change. Write the
             # unchanged source settings to the Raft log again to make it retry.
             await self._propose(Command(source_config=stored))
@@ -302,10 +315,12 @@ class GtidGapResolver:
             state.executed, state.mariadb_gtids_before_last_file, needed
         )
 
-    async def _find_server_with_errant(self, stored: SourceConfig, password: str, gtids: GtidSet) -> SourceInfo | None:
-        """Return the server that is refused for `gtids` as errant transactions, or has purged the others."""
+    async def _find_server_with_errant(
+        self, stored: SourceConfig, password: str, gtids: GtidSet
+    ) -> tuple[SourceInfo | None, GtidSet]:
+        """Return the server that is refused with the offer of the gap `gtids`, and what it lacks of the relay's."""
         state, inquiry = self._relay.state, self._receiver.inquiry
-        wanted, found = gtids.subtract(state.executed), list[SourceInfo]()
+        wanted, found = gtids.subtract(state.executed), list[tuple[SourceInfo, GtidSet]]()
         context = SourceDecisionContext(is_failover=True, is_requested_by_operator=True)
 
         async def check(login: SourceLoginParameters) -> None:
@@ -315,22 +330,25 @@ class GtidGapResolver:
                     info = await inquiry.info(login)
                 if info is None or not info.gtid_executed.contains(wanted):
                     return
-                if kept := wanted.subtract(info.gtid_purged):
+                if kept := wanted.subtract(self._gtids_purged_but_needed(info)):
                     examined = await inquiry.examine(
                         login, lambda: context, compare_seconds=COMPARE_SECONDS_MAX, waits=False
                     )
-                    errant, proof = examined.source_decision.errant or GtidSet(), examined.report.proof
-                    last = proof.matching_gtid if proof else None
-                    errant = create_server_gtid_comparer(info).select_relayed_gtids(errant, state.executed, last)
-                    if examined.source_decision.allows_replication or not errant.contains(kept):
+                    decision, now = examined.source_decision, examined.report.info
+                    offered, stray = decision.errant or GtidSet(), GtidSet()
+                    if now is not None and decision.code == SourceDecisionCode.STRAY:
+                        offered = create_server_gtid_comparer(now).find_local_writes_missing_at_relay(state.executed)
+                        stray = _gtids_missing_on_server(examined)
+                    if now is None or decision.allows_replication or not offered.contains(kept):
                         return
-                    found.append(info)
+                    found.append((now, stray))
                 nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
             for login in self._candidate_logins(stored, password):
-                nursery.start_soon(check, login)
-        return found[0] if found else None
+                # The gap also stands for what the refused command has accepted.
+                nursery.start_soon(check, replace(login, accepted_errant_gtids=None, left_out_gtids=None))
+        return found[0] if found else (None, GtidSet())
 
     async def _find_server_with_gap(self, stored: SourceConfig, password: str, gtids: GtidSet) -> SourceInfo:
         """Query the database server that `source accept-gap` refers to: the server that has purged exactly `gtids`, or
@@ -340,7 +358,7 @@ class GtidGapResolver:
         source cannot be queried.
         """
         candidates = self._receiver.candidates
-        named = [] if candidates.refused is None else [candidates.refused]
+        named = list(filter(None, (candidates.refused, self._receiver.inquiry.gap_login)))
         if (info := await self._first_server_with_gap(named, gtids)) is not None:
             return info
         try:
@@ -371,6 +389,10 @@ class GtidGapResolver:
                     if login.password is not None:
                         nursery.start_soon(check, login, login.password)
         return found[0] if found else None
+
+
+def _add_accepted(gtids: GtidSet, choice: SourceChoice) -> None:
+    choice.accepted = decode_optional_gtid_set(choice.accepted).union(gtids).encode()
 
 
 def _gtids_missing_on_server(examined: ServerExamination) -> GtidSet:

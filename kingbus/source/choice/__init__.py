@@ -12,11 +12,10 @@
 | `history` | the record of a history that differs, and its remedies |
 | `inquiry`, `proof`, `samples` | ask a server until there is a decision; compare transactions |
 | `weighing` | which transactions need a decision at a change of primary, in both modes |
-| `writes` | how events write to tables, as far as their order matters |
-| `order_reader` | whether the relay's transactions have overtaken a new source's errant ones |
+| `later_ddl` | whether the old source has logged DDL since a new source's errant additions |
 | `own_transactions`, `own_reader` | what a new or former source's own transactions change, and reading them there |
 | `anonymous_part`, `anonymous_reader` | what a new source wrote before `gtid_mode=ON`, and listing it there |
-| `copies` | recognizes a new source that a copy tool has filled |
+| `copies` | whether a copy tool may have filled a new source, and what a left-out copy stands for |
 | `unshared`, `stored_weights` | what a new source or the readers go on without, and weighing it in the relay's log |
 | `waived` | recognizes a restored server that has used waived GTIDs again |
 | `bookmarks`, `shortcut` | fetch a transaction from a known place in a binlog file |

@@ -1,7 +1,7 @@
-"""Recognizes a new source that a copy tool has filled with transactions of its own, and finds where the copy ends.
+"""Says whether a copy tool may have filled a new source with transactions of its own, and what a left-out copy has.
 
 Such a server has no transaction of the relay in its binary log, so the order of that log does not show what it wrote
-before it took over. A tool that follows the old source copies the relay's last change last, and its rows can be found.
+before it took over.
 """
 
 import contextlib
@@ -11,20 +11,21 @@ from typing import Final
 import trio
 
 from kingbus.binlog.event_types import GTID_EVENT_TYPES, EventType
-from kingbus.binlog.events import FormatDescription
+from kingbus.binlog.events import FormatDescription, decode_previous_gtids
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET, FIRST_EVENT_POSITION
+from kingbus.binlog.mariadb import decode_gtid_list
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.errors import KingbusError
 from kingbus.mysql.constants import DumpFlag
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.server_info import SourceInfo
-from kingbus.servers.wire.commands import build_dump_by_gtid_set_command
+from kingbus.servers.wire.commands import build_dump_by_gtid_set_command, by_position
 from kingbus.source.choice.content import ComparableTransactionPrefix, TransactionSampleBuilder
 from kingbus.source.choice.differences import find_possibly_errant_gtids, find_purged_own_gtids
 from kingbus.source.choice.flavors import create_server_gtid_comparer
-from kingbus.source.choice.inputs import CandidateServerReport, CopiedTransactions, RelaySourceState
+from kingbus.source.choice.inputs import CandidateServerReport, RelaySourceState
 from kingbus.source.choice.samples import (
     DumpPacketReader,
     find_last_stored_transaction,
@@ -36,7 +37,7 @@ from kingbus.state.copies import Copy
 
 SEARCH_SECONDS_MAX: Final = 1.5
 SEARCHED_TRANSACTIONS_MAX: Final = 1000
-"""The end of a copy is looked for among so many of the server's last transactions."""
+"""So many of the server's last transactions are read."""
 
 
 async def find_copied_transactions(
@@ -46,21 +47,56 @@ async def find_copied_transactions(
     reach: Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]],
     *,
     server_id: int,
-) -> CopiedTransactions | None:
-    """Return what may be a copy at a server that has nothing to compare. None if it is none, or is decided on."""
+) -> GtidSet | None:
+    """Return the own transactions of a server that has nothing to compare, unless they follow the relay's.
+
+    They do if the server has logged the relay's transactions before, and purged them. Merely listing these GTIDs is
+    enough only at a server that logs nothing which it replicates, or that the cluster has on record.
+    """
     sets = create_server_gtid_comparer(info)
     own = select_gtids_written_by(info.server_uuid, find_possibly_errant_gtids(known, info))
     accepted = select_gtids_written_by(info.server_uuid, known.accepted_errant_gtids)
     own, accepted = (each.subtract(sets.select_purged_gtids(each)) for each in (own, accepted))
-    if not own or accepted or not known.executed:
+    if not own or accepted or not known.executed or known.is_at_takeover_gap:
         return None
+    shared = info.gtid_executed.intersect(known.executed)
+    if not shared:
+        return own
+    if shared.subtract(info.gtid_purged) or shared.overlaps(await _read_oldest_previous_gtids(reach, server_id)):
+        return None
+    is_listed = info.address != known.choice.address and info.address in known.config.addresses
+    is_recorded = is_listed or any(each.identity == info.server_uuid.lower() for each in known.choice.instances)
+    if info.logs_replica_updates and not is_recorded:
+        return own
     if info.flavor != MARIADB:
         with trio.move_on_after(SEARCH_SECONDS_MAX), contextlib.suppress(KingbusError):
-            if last := await find_last_stored_transaction(relay, _has_application_changes):
-                logged = await _read_last_transactions(reach, own, server_id)
-                if copied := select_copied_gtids(last[0], logged, own):
-                    return CopiedTransactions(own=copied, is_end_known=True)
-    return None if info.gtid_executed.overlaps(known.executed) else CopiedTransactions(own=own, is_end_known=False)
+            last = await find_last_stored_transaction(relay, _has_application_changes)
+            if last and _has_begun_before(last[0], await _read_last_transactions(reach, own, server_id)):
+                return own
+    return None
+
+
+async def _read_oldest_previous_gtids(
+    reach: Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]], server_id: int
+) -> GtidSet:
+    """Read what the server had logged before its oldest file. That has no GTID which was only added to a variable."""
+    connection, _ = await reach()
+    with contextlib.closing(connection):
+        await connection.start_dump(
+            *by_position("", FIRST_EVENT_POSITION, server_id=server_id, flags=DumpFlag.NON_BLOCK)
+        )
+        packets, crc_bytes = DumpPacketReader(connection, "its oldest file"), 0
+        while (payload := await packets.read_next_packet())[:1] == b"\0" and len(payload) > EVENT_HEADER_BYTES:
+            kind, event = payload[1 + EVENT_TYPE_OFFSET], payload[1:]
+            if kind == EventType.FORMAT_DESCRIPTION:
+                crc_bytes = FormatDescription.decode(event).crc_bytes
+            elif kind == EventType.PREVIOUS_GTIDS:
+                return decode_previous_gtids(event, crc_bytes=crc_bytes)
+            elif kind == EventType.GTID_LIST:
+                return decode_gtid_list(event, crc_bytes=crc_bytes)
+            elif kind in GTID_EVENT_TYPES:
+                break
+    return GtidSet()
 
 
 async def is_left_out_no_copy(
@@ -132,32 +168,11 @@ def find_copy_to_record(known: RelaySourceState, report: CandidateServerReport) 
         return None
     own = find_purged_own_gtids(known, info).intersect(known.newly_accepted_gtids).union(known.left_out_gtids)
     has_replicated = info.gtid_executed.subtract(own).overlaps(known.executed)
-    is_no_copy = not known.left_out_gtids or (report.proof is not None and report.proof.is_left_out_no_copy)
+    # Nobody can read what the server has purged.
+    is_read = report.proof is not None and report.proof.is_left_out_no_copy
+    is_no_copy = is_read and not own.overlaps(info.gtid_purged)
     originals = originals.subtract(info.gtid_executed)
     return Copy(own, originals) if own and originals and not (has_replicated and is_no_copy) else None
-
-
-def select_copied_gtids(
-    last: ComparableTransactionPrefix, logged: Sequence[ComparableTransactionPrefix], own: GtidSet
-) -> GtidSet:
-    """Return `own` up to the copy of the relay's `last` change, or nothing if that is not certain to end a copy.
-
-    `logged` are the last of `own`. A tool that began only after that change copies table by table, in any order.
-    """
-    if not (last.is_complete and last.changes[-1].row_format):
-        return GtidSet()
-    change = last.changes[-1]
-    alike = [
-        each
-        for each in logged
-        if any((it.kind, it.table) == (change.kind, change.table) and change.data in it.data for it in each.changes)
-    ]
-    if len(alike) != 1 or not _has_begun_before(last, logged) or _commit_time(alike[0]) < _commit_time(last):
-        return GtidSet()
-    uuid, tag, number = alike[0].gtid
-    copied = GtidSet()
-    copied.add(uuid, tag, 1, number)
-    return own.intersect(copied)
 
 
 def _has_begun_before(last: ComparableTransactionPrefix, logged: Sequence[ComparableTransactionPrefix]) -> bool:

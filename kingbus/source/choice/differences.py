@@ -41,11 +41,11 @@ def find_possibly_errant_gtids(known: RelaySourceState, info: SourceInfo) -> Gti
     return found
 
 
-def find_accepted_gtids_to_relay(known: RelaySourceState, info: SourceInfo, last: Gtid | None = None) -> GtidSet:
+def find_accepted_gtids_to_relay(known: RelaySourceState, info: SourceInfo, _last: Gtid | None = None) -> GtidSet:
     """Return the server's own accepted transactions that the relay lacks, except those that readers never get."""
     sets = create_server_gtid_comparer(info)
     accepted = sets.find_local_writes_missing_at_relay(known.executed).intersect(known.accepted_errant_gtids)
-    accepted = sets.select_relayed_gtids(accepted, known.executed, last)
+    accepted = sets.select_relayed_gtids(accepted, known.executed)
     return accepted.subtract(sets.select_purged_gtids(accepted)).subtract(known.left_out_gtids)
 
 

@@ -13,6 +13,7 @@ from kingbus.source.choice.anonymous_part import AnonymousPart
 from kingbus.source.choice.columns import ColumnDifference
 from kingbus.source.choice.own_transactions import OwnTransactions
 from kingbus.source.choice.place.verdict import PlaceVerdict
+from kingbus.state.choice import select_gtids_written_by
 
 SourceHealth: TypeAlias = Literal["working", "doubtful", "demoted", "lost"]
 """The health of the relay's current source server.
@@ -62,6 +63,8 @@ class RelaySourceState:
     """The GTIDs for which the relay has no binlog events, including transactions that it will never receive because an
     operator has accepted their loss.
     """
+    pending_gap: GtidSet = field(default_factory=GtidSet)
+    """The accepted gap at the relay's end, until a file follows it."""
     waived_gtids: GtidSet = field(default_factory=GtidSet)
     undeleted_gtid_domain_ids: frozenset[int] = frozenset()
     """The MariaDB replication domain ids that the relay's most recent source has not removed with DELETE_DOMAIN_ID."""
@@ -92,6 +95,12 @@ class RelaySourceState:
         return self.choice.server_uuid == info.server_uuid.lower() and not self.awaits_checks(info)
 
     @property
+    def is_at_takeover_gap(self) -> bool:
+        """Whether the relay ends with a gap of another server's transactions, at which all present readers stop."""
+        old = select_gtids_written_by(self.source.source_uuid if self.source else "", self.pending_gap)
+        return not old.contains(self.pending_gap)
+
+    @property
     def is_at_unproven_switch(self) -> bool:
         """Whether the relay has received nothing since a failover with `--accept-unproven`."""
         return self.choice.unproven_at == self.executed.count() > 0
@@ -103,15 +112,6 @@ class RelaySourceState:
             accepted_errant_gtids=self.accepted_errant_gtids.union(gtids),
             newly_accepted_gtids=self.newly_accepted_gtids.union(gtids),
         )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class CopiedTransactions:
-    """The transactions with which a copy tool may have filled a new server."""
-
-    own: GtidSet
-    is_end_known: bool
-    """If not, `own` is all that the server has written, also as the primary."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -132,7 +132,8 @@ class HistoryComparison:
     """The GTIDs of errant transactions: the relay lacks them, although the server logged them before the last
     transaction that the relay has.
     """
-    copy: CopiedTransactions | None = None
+    copy: GtidSet | None = None
+    """All of the server's own transactions, if nothing shows that they follow the relay's."""
     is_left_out_no_copy: bool = False
     """Whether the transactions to leave out were read, and cannot have the rows of those that are being given up."""
     table_beyond_relay: str = ""

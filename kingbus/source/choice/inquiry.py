@@ -22,6 +22,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB, MariadbGtidPosition
 from kingbus.binlog.mariadb_order import rewind_before_lost_gtids
 from kingbus.errors import KingbusError
+from kingbus.mysql.providers import Provider, identify_provider
 from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, ClusterKeyring, Secret, SecretError
@@ -65,7 +66,7 @@ from kingbus.source.choice.inputs import (
     RelaySourceState,
     SourceDecisionContext,
 )
-from kingbus.source.choice.order_reader import OrderReader
+from kingbus.source.choice.later_ddl import LaterDdlReader
 from kingbus.source.choice.own_reader import FORMER_READ_SECONDS, OwnTransactionReader
 from kingbus.source.choice.own_transactions import OwnTransactions
 from kingbus.source.choice.place.finder import PlaceFinder, ServerAccess
@@ -109,6 +110,7 @@ _LOGIN_QUERIES: Final = 3
 """The statements that set up a session."""
 _LIMITS_SECONDS_MAX: Final = 5.0
 _OWN_READS_MAX: Final = 2
+_GAP_CODES: Final = frozenset({SourceDecisionCode.ERRANT, SourceDecisionCode.GAP, SourceDecisionCode.STRAY})
 _OTHER_WRITER_CODES: Final = frozenset({SourceDecisionCode.SECOND_WRITER, SourceDecisionCode.STRANDED})
 _LAGGING_DECISION_CODES: Final = frozenset(
     {SourceDecisionCode.LAGGING, SourceDecisionCode.STRAY, SourceDecisionCode.LOST}
@@ -257,6 +259,8 @@ class SourceExaminer:
         """The time, by trio's clock, since which the source's address has refused connections, or None."""
         self.answered_at = -math.inf
         """When, by trio's clock, a semi-sync source last described itself to a starting session."""
+        self.gap_login: SourceLoginParameters | None = None
+        """The last server that a command has refused with the offer of a gap, which `source accept-gap` may mean."""
         self.places = PlaceFinder(relay)
         self._handed: HandedComparison | None = None
         self._relay = relay
@@ -269,7 +273,7 @@ class SourceExaminer:
         self._bookmarks: dict[tuple[str, str], Bookmarks] = {}
         self._own_readers: dict[str, OwnTransactionReader] = {}
         self._anonymous_readers: dict[tuple[str, str], AnonymousPartReader] = {}
-        self._order_reader = OrderReader()
+        self._ddl_readers: dict[tuple[str, str], LaterDdlReader] = {}
         self._limits = HourlyLimits()
         self._budgets: dict[str, PollBudget] = {}
         self._extra_ports: dict[str, int] = {}
@@ -365,6 +369,7 @@ class SourceExaminer:
             left_out_gtids=login.left_out_gtids or GtidSet(),
             gtids_before_newest_file=state.mariadb_gtids_before_last_file,
             purged=state.accepted_gap.union(state.executed if drops_files else state.purged),
+            pending_gap=state.accepted_gap,
             waived_gtids=state.waived_gtids,
             undeleted_gtid_domain_ids=self._undeleted_gtid_domains(),
             is_empty=state.is_empty,
@@ -599,6 +604,8 @@ class SourceExaminer:
         decide = partial(self._query_server_and_decide_usability, login, context, waits=waits, registers=registers)
         examined, connection = await self._decide_past_harmless(login, context, decide, compare_seconds, read_seconds)
         assert connection is None
+        if examined.source_decision.code in _GAP_CODES and context().is_requested_by_operator:
+            self.gap_login = login
         return self._revise_for_wrong_server(examined, context())
 
     def _revise_for_wrong_server(self, found: ServerExamination, context: SourceDecisionContext) -> ServerExamination:
@@ -623,6 +630,7 @@ class SourceExaminer:
             address=login.address,
             is_at_source_address=login.address == self._records.choice(login.config).address,
             is_managed=judge_source_hosting(self._relay.state).is_managed,
+            old_providers=self._list_old_providers(info),
             may_replicate=info.replication in {"running", "configured"} or info.read_only,
         )
         return await self.places.find(self.access_server(login, info), server, request, seconds=seconds)
@@ -701,7 +709,7 @@ class SourceExaminer:
             )
             if is_final or not own.harmless.contains(errant):
                 if not is_final:
-                    own = await self._add_overtaken(login, examined, own, seconds=read_until - trio.current_time())
+                    own = await self._add_later_ddl(login, examined, own, seconds=read_until - trio.current_time())
                 known = replace(examined.relay_source_state, own_transactions=own)
                 decision = decide_source_action(known, examined.report, context())
                 return replace(examined, relay_source_state=known, source_decision=decision), connection
@@ -709,26 +717,31 @@ class SourceExaminer:
             examined, connection = await decide(compare_seconds=seconds, own={now.server_instance_key: own})
         return examined, connection
 
-    async def _add_overtaken(
+    async def _add_later_ddl(
         self, login: SourceLoginParameters, examined: ServerExamination, own: OwnTransactions, *, seconds: float
     ) -> OwnTransactions:
-        """Add what is overtaken of the errant transactions, if a refusal would offer to relay them."""
-        info, decision = examined.report.info, examined.source_decision
-        proof = examined.report.proof or HistoryComparison()
-        if info is None or proof.copy or decision.allows_replication:
+        """If the errant transactions are additions, look for the old source's DDL since the first one."""
+        known, info, decision = examined.relay_source_state, examined.report.info, examined.source_decision
+        if info is None or own.first_change is None or decision.allows_replication:
             return own
-        errant, served = (decision.errant or GtidSet()).subtract(own.harmless), examined.relay_source_state.executed
-        errant = create_server_gtid_comparer(info).select_relayed_gtids(errant, served, proof.matching_gtid)
-        if not errant:
+        if not own.only_add(decision.errant or GtidSet()):
             return own
-        overtaken = await self._order_reader.find_overtaken(
-            self.access_server(login, info),
-            errant=errant,
-            served=served,
-            last=proof.matching_gtid,
-            seconds=max(0, seconds),
-        )
-        return replace(own, overtaken=overtaken)
+        reader = self._ddl_readers.get(info.server_instance_key)
+        if reader is None or reader.first != own.first_change:
+            if len(self._ddl_readers) > BOOKMARKED_SERVERS_MAX:
+                self._ddl_readers.clear()
+            reader = self._ddl_readers[info.server_instance_key] = LaterDdlReader(own.first_change)
+        served = known.executed.union(known.gtids_before_newest_file)
+        found = await reader.read(self.access_server(login, info), served, seconds=max(0, seconds))
+        return replace(own, later_ddl=found)
+
+    def _list_old_providers(self, new: SourceInfo) -> list[Provider | None]:
+        """List who may have run the old source. Some signs are not stored, so the new server's provider counts too."""
+        state = self._relay.state
+        if state.source is None or not state.files:
+            return [new.provider]
+        address, version, name = state.source.source_address, state.source.source_version, state.files[-1].name
+        return [new.provider, identify_provider(address=address, version=version, file_name=name)]
 
     async def find_harmless_gtids(
         self, login: SourceLoginParameters, info: SourceInfo, gtids: GtidSet, *, seconds: float
@@ -795,7 +808,7 @@ class SourceExaminer:
             lacked = find_gtids_never_to_arrive(
                 found.relay_source_state, found.report, context(), found.source_decision
             )
-            if lacked and await are_stored_transactions_harmless(self._relay, lacked):
+            if lacked and await are_stored_transactions_harmless(self._relay, lacked, self._list_old_providers(info)):
                 harmless, needed = lacked, needs[0].subtract(lacked)
                 needs = needed, self._find_required_position(needed, needs[1])
                 found = decide_from_report(found.report)
@@ -989,4 +1002,7 @@ class SourceExaminer:
         finally:
             if unused:
                 connection.close()
+        if prover.proof is not None and known.is_at_takeover_gap:
+            # No reader that knows the old columns gets past that gap.
+            return replace(prover.proof, other_columns={})
         return prover.proof

@@ -6,6 +6,7 @@ the last harmless transaction unchanged, because a server that was reset or rest
 
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -14,7 +15,7 @@ import trio
 from kingbus.binlog.event_types import GTID_EVENT_TYPES, EventType
 from kingbus.binlog.events import FormatDescription
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET, FIRST_EVENT_POSITION
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET, FIRST_EVENT_POSITION, EventHeader
 from kingbus.binlog.mariadb import decode_gtid_list
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.binlog.mariadb_order import last_sequence_by_server
@@ -29,7 +30,7 @@ from kingbus.source.choice.content import ComparableTransactionPrefix
 from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.flavors.mariadb import find_position_before_own_gtids
 from kingbus.source.choice.inputs import RelaySourceState
-from kingbus.source.choice.own_transactions import OwnTransactions, OwnTransactionSorter
+from kingbus.source.choice.own_transactions import LogPlace, OwnTransactions, OwnTransactionSorter
 from kingbus.source.choice.samples import DumpPacketReader, build_dump_past, locate_event, strip_checksum_and_truncate
 
 BRIEF_READ_SECONDS: Final = 0.5
@@ -50,7 +51,8 @@ class OwnTransactionReader:
     def __init__(self) -> None:
         self._lock = trio.Lock()
         self._server: object = None
-        self._sorter = OwnTransactionSorter(has_holes=False)
+        self._sorter = OwnTransactionSorter(has_holes=False, providers=())
+        self._first_change: LogPlace | None = None
         self._place = "", FIRST_EVENT_POSITION
         """Where the last harmless transaction begins."""
         self._is_confirmed = False
@@ -103,7 +105,7 @@ class OwnTransactionReader:
                             await dump()
         is_valid = self._is_confirmed and self._server == _identify(known, info)
         found = self._sorter.result(suspects if stops_at_change else readable) if is_valid else OwnTransactions()
-        return known.anonymous_part.add_harmless_to(found)
+        return known.anonymous_part.add_harmless_to(replace(found, first_change=self._first_change))
 
     def _forget_outdated(self, known: RelaySourceState, info: SourceInfo, suspects: GtidSet) -> None:
         has_all = info.gtid_executed.union(info.gtid_owned).contains(self._sorter.read)
@@ -119,7 +121,8 @@ class OwnTransactionReader:
         return last
 
     def _begin_anew(self, info: SourceInfo) -> None:
-        self._sorter = OwnTransactionSorter(has_holes=info.flavor == MARIADB)
+        self._sorter = OwnTransactionSorter(has_holes=info.flavor == MARIADB, providers=[info.provider])
+        self._first_change = None
         self._place, self._is_confirmed, self._has_tried = ("", FIRST_EVENT_POSITION), True, False
 
     async def _dump(
@@ -152,12 +155,12 @@ class OwnTransactionReader:
     async def _sort_events(self, connection: SourceConnection, wanted: GtidSet, errant: GtidSet) -> None:
         sorter, packets = self._sorter, DumpPacketReader(connection, "a transaction of its own")
         sorter.begin_dump()
-        crc_bytes, rotate, begun, is_first_list = 0, b"", (b"", b""), not self._place[0]
+        crc_bytes, created, rotate, begun, is_first_list = 0, 0, b"", (b"", b""), not self._place[0]
         while (payload := await packets.read_next_packet())[:1] == b"\0" and len(payload) > EVENT_HEADER_BYTES:
             event = payload[1:]
             kind = event[EVENT_TYPE_OFFSET]
             if kind == EventType.FORMAT_DESCRIPTION:
-                crc_bytes = FormatDescription.decode(event).crc_bytes
+                crc_bytes, created = FormatDescription.decode(event).crc_bytes, EventHeader.decode(event).timestamp
             elif kind == EventType.ROTATE:
                 rotate = event
             elif kind == EventType.GTID_LIST and is_first_list:
@@ -174,6 +177,8 @@ class OwnTransactionReader:
             if sorter.take(bare, wanted) is not None:
                 if sorter.last_harmless is not before:
                     self._place = locate_event(*begun) or self._place
+                elif self._first_change is None and (place := locate_event(*begun)):
+                    self._first_change = LogPlace(*place, created, int(crc_bytes > 0))
                 is_enough = sorter.has_changes and sorter.read.contains(errant)
                 is_enough |= self._stops_at_change and sorter.has_change_among(errant)
                 if is_enough or sorter.is_full or sorter.read.contains(wanted):

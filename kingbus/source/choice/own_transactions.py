@@ -1,26 +1,30 @@
 """Sorts the transactions of a server into harmless ones and changes, by the rule in `weighing`. Pure."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from kingbus.binlog.event_types import GTID_EVENT_TYPES, EventType
 from kingbus.binlog.events import QUERY_SCHEMA_LENGTH_OFFSET, read_query_text
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET
 from kingbus.binlog.mariadb import FLAG_STANDALONE, MariaDBGtid
+from kingbus.mysql.providers import Provider
 from kingbus.source.choice.columns import ColumnDifference, select_unexplained
 from kingbus.source.choice.content import ComparableTransactionPrefix
 from kingbus.source.choice.flavors.server_sets import Gtid
-from kingbus.source.choice.weighing import Overtaken, is_harmless, is_needless
+from kingbus.source.choice.weighing import is_harmless, is_needless
+from kingbus.statements.additions import Addition
 from kingbus.statements.redefinitions import Redefinition
 from kingbus.statements.statement import QUERY_EVENT_TYPES, QualifiedTableName
 from kingbus.statements.summary import UNREAD, TransactionSummary, summarize_transaction
 from kingbus.texts import escape_and_truncate
 
 CHANGES_MAX: Final = 100
-"""After so many changes, the rest of a server's own transactions is only searched for DDL that explains columns."""
+"""After so many changes, the rest of a server's own transactions is read only for additions, or for DDL that explains
+columns.
+"""
 INTERVALS_MAX: Final = 1000
 """Needless transactions are stored in the Raft log. Beyond so many intervals, further bookkeeping is relayed."""
 _NAMED_CHANGES_MAX: Final = 5
@@ -33,6 +37,24 @@ _TELLING_EVENT_TYPES: Final = frozenset(
     )
 )
 _NUMBER_PATTERN: Final = re.compile(rb"(?<=[ ,(='])\d+(?![\w$])")
+
+
+class LogPlace(NamedTuple):
+    """Where a dump by position can begin, with what it must know of that file."""
+
+    file: str
+    position: int
+    created: int
+    checksum_algorithm: int
+
+
+class LaterDdl(NamedTuple):
+    """What a new server's log has of the old source's DDL after that server's first change."""
+
+    text: str = ""
+    """The name of the first such statement that the relay has."""
+    unread_from: str = ""
+    """How far the log has been read, unless the answer is certain."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,8 +70,16 @@ class OwnTransactions:
     """Those that were read after `CHANGES_MAX` changes."""
     redefinitions: Sequence[Redefinition] = ()
     """What DDL among these other transactions does to columns."""
-    overtaken: Overtaken = field(default_factory=Overtaken)
-    """What `order_reader` has found for the errant ones."""
+    additions: Collection[Addition] = ()
+    adding: GtidSet = field(default_factory=GtidSet)
+    """Those that are additions, or change nothing although they are not in `harmless`."""
+    first_change: LogPlace | None = None
+    later_ddl: LaterDdl | None = None
+    """None unless it was looked for."""
+
+    def only_add(self, gtids: GtidSet) -> bool:
+        """Return whether each of these transactions is an addition or harmless."""
+        return self.adding.union(self.harmless).contains(gtids)
 
     def has_read(self, gtids: GtidSet) -> bool:
         """Return whether it is known of each of these transactions what it changes."""
@@ -77,15 +107,17 @@ class OwnTransactionSorter:
     """Takes a server's events, without checksums, in the order of its log. A later dump may go on where one ended.
 
     With `has_holes`, as on MariaDB, a GTID stands for all lower numbers of its server too. A transaction then counts as
-    harmless only if all before it do.
+    harmless only if all before it do. `providers` are those that may run the server.
     """
 
-    def __init__(self, *, has_holes: bool) -> None:
+    def __init__(self, *, has_holes: bool, providers: Collection[Provider | None]) -> None:
         self.read = GtidSet()
         self.last_harmless = b""
         """The GTID event of the newest harmless transaction."""
         self._has_holes = has_holes
-        self._is_unbroken = True
+        self._providers = providers
+        self._is_unbroken = self._only_adds = True
+        self._adding, self._additions = GtidSet(), set[Addition]()
         self._harmless, self._needless = GtidSet(), GtidSet()
         self._changes: dict[Gtid, str] = {}
         self._further = GtidSet()
@@ -100,7 +132,7 @@ class OwnTransactionSorter:
 
     @property
     def is_full(self) -> bool:
-        return len(self._changes) >= CHANGES_MAX and not self._unexplained
+        return len(self._changes) >= CHANGES_MAX and not (self._unexplained or self._only_adds)
 
     def seek_ddl_for(self, differences: Mapping[str, ColumnDifference]) -> None:
         """Take any number of changes until their DDL explains these differences."""
@@ -129,6 +161,8 @@ class OwnTransactionSorter:
             changes=dict(self._changes),
             further=self._further.intersect(suspects),
             redefinitions=tuple(each for of_table in self._redefinitions.values() for each in of_table),
+            additions=frozenset(self._additions),
+            adding=self._adding.intersect(suspects),
         )
 
     def note_purged(self) -> None:
@@ -170,7 +204,12 @@ class OwnTransactionSorter:
         first = 1 if self._has_holes else number
         self.read.add(uuid, tag, first, number)
         is_further = len(self._changes) >= CHANGES_MAX
-        if is_further or not is_harmless(summary) or (self._has_holes and not self._is_unbroken):
+        is_change = not is_harmless(summary, self._providers)
+        if is_further or is_change or (self._has_holes and not self._is_unbroken):
+            self._only_adds &= (summary.addition is not None or not is_change) and len(self._additions) < INTERVALS_MAX
+            if self._only_adds:
+                self._adding.add(uuid, tag, number, number)
+                self._additions.update([summary.addition] if summary.addition else [])
             if is_further:
                 self._further.add(uuid, tag, first, number)
             else:

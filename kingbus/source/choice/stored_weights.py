@@ -1,6 +1,6 @@
 """Weighs the last transactions in the relay's own log, which a new source lacks."""
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Collection
 from contextlib import aclosing
 from typing import Final
 
@@ -9,6 +9,7 @@ import trio
 from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.gtid import GtidSet
+from kingbus.mysql.providers import Provider
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import PurgedWhileReadingError
@@ -20,11 +21,13 @@ TRANSACTIONS_MAX: Final = 10_000
 _EVENTS_MAX: Final = 100
 
 
-async def are_stored_transactions_harmless(log: ChannelBinlogReader, gtids: GtidSet) -> bool:
+async def are_stored_transactions_harmless(
+    log: ChannelBinlogReader, gtids: GtidSet, providers: Collection[Provider | None] = tuple(Provider)
+) -> bool:
     """Return whether the relay has read each of these transactions to its end, and all are harmless."""
     if gtids.count() > TRANSACTIONS_MAX or gtids.overlaps(log.state.purged):
         return False
-    sorter, unread, left = OwnTransactionSorter(has_holes=False), gtids.count(), TRANSACTIONS_MAX
+    sorter, unread, left = OwnTransactionSorter(has_holes=False, providers=providers), gtids.count(), TRANSACTIONS_MAX
     try:
         async with aclosing(_iter_transactions_backwards(log)) as transactions:
             async for events in transactions:

@@ -9,6 +9,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from pymysql import MySQLError
 
 from kingbus.binlog.gtid import GtidSet
 from tests.support import lost_cluster, servers, workload
@@ -17,6 +18,7 @@ from tests.support.installations import Installation
 from tests.support.scenes.failover import address, attach, promote
 from tests.support.scenes.standbys import primary, relay, standby, wait_received
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
+from tests.support.source.provider_sign import make_rds_setting
 from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 from tests.support.world import World
@@ -30,8 +32,9 @@ class BlueGreen:
     def __init__(self, world: World, installation: Installation, **settings: object) -> None:
         self.world = world
         self.options = ("gtid_strict_mode=OFF",) if installation == servers.mariadb() else ()
-        self.blue = primary(world, installation, *self.options)
-        self.green = standby(world, self.blue, 2, *self.options)
+        sign = make_rds_setting(world.directory, installation)
+        self.blue = primary(world, installation, *self.options, sign)
+        self.green = standby(world, self.blue, 2, *self.options, sign)
         self.green.execute("SET sql_log_bin = 0")
         self.green.execute("CREATE TABLE mysql.rds_heartbeat2 (id INT PRIMARY KEY, value BIGINT)")
         self.green.execute("SET sql_log_bin = 1")
@@ -60,21 +63,34 @@ class BlueGreen:
         workload.small_transactions(self.blue, 3)
         wait_same_rows(self.blue, self.green, self.replica)
 
-    def switch(self) -> None:
+    def switch(self, writes: int = 3) -> None:
         promote(self.green)
         self.endpoint.aim(self.green.host, self.green.port)
         self.endpoint.cut()
-        workload.small_transactions(self.green, 3)
+        workload.small_transactions(self.green, writes)
 
     def wait_for_error(self, text: str) -> str:
         wait_for(lambda: text in self.node.receiver_status()["error"], what=text, explain=self.node.receiver_status)
         return str(self.node.receiver_status()["error"])
 
     def follow(self, advice: str) -> None:
-        assert "--erase" not in advice and "accept-gap" not in advice
-        (command,) = re.findall(r"kingbus (source failover \S+ \S+ --accept-errant [\w:,.-]*\w)", advice)
+        """Run the command with `--accept-errant`."""
+        assert "--erase" not in advice
+        command = re.findall(r"kingbus (source failover \S+ \S+ --accept-errant [\w:,.-]*\w)", advice)[0]
         done = self.node.command(*command.split())
         assert done.returncode == 0, done.stderr
+
+    def take_gap(self, advice: str) -> None:
+        """Run the first command, which must be enough to stop the replica and to let the relay go on."""
+        first = re.findall(r"kingbus (source (?:accept-gap|failover|give-up) [\w:,.-]*\w)", advice)[0].split()
+        assert first[1] == "accept-gap", advice
+        done = self.node.command(*first)
+        assert done.returncode == 0, done.stderr
+        status = self.node.receiver_status
+        wait_for(lambda: "1236" in str(self.replica.replica_errors()), what="the replica's error", explain=status)
+        self.green.execute("CREATE DATABASE after_the_gap")
+        end = self.green.binlog_position()[1]
+        wait_for(lambda: status()["last_file_position"] == end, what="the later write", explain=status)
 
 
 def wait_same_rows(source: MySQLServer, *replicas: MySQLServer) -> None:
@@ -90,23 +106,62 @@ def relay_of_relay(world: World, upper: KingbusNode, directory: str) -> KingbusC
     return cluster
 
 
-def test_first_command_for_an_overtaken_change_gives_readers_an_error(world: World, modern: Installation) -> None:
+def test_first_command_for_a_column_that_later_ddl_has_copied_gives_readers_an_error(
+    world: World, modern: Installation
+) -> None:
     scene = BlueGreen(world, modern)
-    for query in ("CREATE DATABASE sale", "CREATE TABLE sale.t (id INT PRIMARY KEY)"):
-        scene.blue.execute(query)
+    scene.blue.execute("CREATE TABLE shop.t (id INT PRIMARY KEY)")
     scene.write_at_blue()
-    scene.green.execute("TRUNCATE sale.t")
+    scene.green.execute("ALTER TABLE shop.t ADD added INT DEFAULT 1")
     scene.green.execute("FLUSH BINARY LOGS")
-    scene.blue.execute("INSERT INTO sale.t VALUES (1)")
-    scene.write_at_blue()
+    scene.blue.execute("CREATE TABLE shop.next LIKE shop.t")
+    scene.blue.execute("INSERT INTO shop.t VALUES (1)")
+    for each in (scene.green, scene.replica):
+        each.wait_for_gtids(scene.blue.gtid_executed())
     scene.switch()
-    first = re.findall(r"kingbus source (\S+) ([\w:-]+)", scene.wait_for_error("changes of sale.t are overtaken"))[0]
-    assert first == ("accept-gap", f"{scene.green.server_uuid()}:1")
-    assert scene.node.command("source", "accept-gap", f"{first[1]}-2").returncode, "the second is a primary's write"
-    done = scene.node.command("source", *first)
-    assert done.returncode == 0, done.stderr
-    wait_for(lambda: "accepted gap" in str(scene.replica.replica_errors()), what="the replica's error")
-    assert scene.replica.value("SELECT COUNT(*) FROM sale.t") == 1
+    error = scene.wait_for_error("has logged DDL since (CREATE TABLE shop.next)")
+    refused = scene.node.command("source", "accept-gap", f"{scene.green.server_uuid()}:1-2")
+    assert refused.returncode, "the second is a primary's write"
+    scene.take_gap(error)
+    assert scene.replica.execute("SELECT * FROM shop.t") == ((1,),)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("cause", ["purged", "no bookkeeping", "stray", "stray at MariaDB"])
+def test_first_command_for_what_readers_cannot_get_is_a_gap(world: World, cause: str) -> None:
+    scene = BlueGreen(world, servers.mariadb() if cause == "stray at MariaDB" else servers.modern())
+    if cause == "purged":
+        scene.beat(1)
+        scene.purge_green()
+    elif cause == "no bookkeeping":
+        scene.green.execute("CREATE TABLE mysql.heartbeat (id INT PRIMARY KEY)")
+    scene.write_at_blue()
+    if cause.startswith("stray"):
+        scene.green.stop_replica()
+        workload.small_transactions(scene.blue, 9)
+        wait_same_rows(scene.blue, scene.replica)
+    scene.switch()
+    scene.take_gap(scene.wait_for_error("Go on with a gap"))
+
+
+@pytest.mark.parametrize(("changes", "writes"), [(1, 0), nightly(9, 0), nightly(1, 3)])
+def test_mariadb_change_in_the_old_servers_domain_is_a_gap(
+    world: World, mariadb: Installation, changes: int, writes: int
+) -> None:
+    """The new server's numbers are below or above the old one's, and it may be idle since it took over."""
+    scene = BlueGreen(world, mariadb)
+    for number in range(changes):
+        scene.green.execute(f"ALTER TABLE shop.orders ADD added{number} INT")
+    scene.blue.execute("CREATE TABLE shop.t (id INT PRIMARY KEY)")
+    scene.blue.execute("INSERT INTO shop.t VALUES (1)")
+    for each in (scene.green, scene.replica):
+        wait_for(lambda each=each: each.execute("SELECT * FROM shop.t"), what="the row", tolerate=(MySQLError,))
+    scene.switch(writes)
+    scene.take_gap(scene.wait_for_error("may never get them"))
+    scene.replica.stop_replica()
+    scene.replica.start_replica()
+    wait_for(lambda: "1236" in str(scene.replica.replica_errors()), what="the error after a reconnection")
+    assert not scene.replica.execute("SHOW DATABASES LIKE 'after_the_gap'")
 
 
 def test_readers_go_on_without_a_purged_heartbeat_that_was_accepted(world: World, modern: Installation) -> None:
@@ -209,7 +264,9 @@ def test_column_added_at_green_is_named_and_relayed_without_the_heartbeats(world
     scene.green.wait_for_gtids(scene.blue.gtid_executed())
     wait_same_rows(scene.blue, scene.replica)
     scene.switch()
-    scene.follow(scene.wait_for_error(f"{scene.green.server_uuid()}:2 (ALTER TABLE shop.orders)"))
+    error = scene.wait_for_error(f"{scene.green.server_uuid()}:2 (ALTER TABLE shop.orders)")
+    assert "accept-gap" not in error
+    scene.follow(error)
     scene.green.execute("UPDATE shop.orders SET added = 1")
     wait_same_rows(scene.green, scene.replica)
 
@@ -244,8 +301,8 @@ def test_mariadb_change_in_another_domain_is_named_just_before_the_last_transact
     wait_same_rows(scene.green, scene.replica)
 
 
-@pytest.mark.parametrize("has_shared", [False, nightly(True)])
-def test_first_offer_for_an_overtaken_change_in_another_mariadb_domain_stops_readers(
+@pytest.mark.parametrize("has_shared", [nightly(False), nightly(True)])
+def test_first_offer_for_an_update_in_another_mariadb_domain_stops_readers(
     world: World, mariadb: Installation, has_shared: bool
 ) -> None:
     scene = BlueGreen(world, mariadb)
@@ -260,18 +317,8 @@ def test_first_offer_for_an_overtaken_change_in_another_mariadb_domain_stops_rea
     wait_received(scene.node, blue)
     wait_for(lambda: green.value("SELECT a FROM shop.filled") == 3, what="the row at green")
     scene.switch()
-    error = scene.wait_for_error("shop.filled are overtaken")
-    assert ("apply 2-2-1 too late, never get the others" if has_shared else "apply them too late") in error
-    for command in re.findall(r"kingbus (source .*?)`?(?:, |\. )", error)[: 1 + has_shared]:
-        done = scene.node.command(*command.split())
-        assert done.returncode == 0, (error, done)
-    wait_for(lambda: "1236" in str(scene.replica.replica_errors()), what="the gap", explain=scene.node.receiver_status)
+    scene.take_gap(scene.wait_for_error("may never get 0-2-" if has_shared else "would apply them too late"))
     assert scene.replica.value("SELECT a FROM shop.filled") == 3
-    wait_for(
-        lambda: green.value("SELECT @@gtid_binlog_pos").split(",")[0] == scene.node.receiver_status()["current_gtid"],
-        what="the later rows",
-        explain=scene.node.receiver_status,
-    )
 
 
 def test_column_added_in_another_mariadb_domain_is_relayed_and_explains_itself(
@@ -286,7 +333,7 @@ def test_column_added_in_another_mariadb_domain_is_relayed_and_explains_itself(
     wait_same_rows(scene.blue, scene.replica)
     scene.switch()
     error = scene.wait_for_error("has other columns in shop.orders")
-    assert "--accept-unproven" not in error and "never get" not in error
+    assert "--accept-unproven" not in error and "accept-gap" not in error
     scene.follow(error)
     scene.green.execute("UPDATE shop.orders SET added = 1")
     wait_same_rows(scene.green, scene.replica)
@@ -338,7 +385,8 @@ def test_relay_goes_on_by_itself_without_the_old_sources_last_heartbeats(world: 
 
 @pytest.mark.parametrize("flavor", [nightly("mysql"), "mariadb"])
 def test_former_source_that_logs_heartbeats_is_no_second_writer_until_a_real_write(world: World, flavor: str) -> None:
-    old = primary(world, servers.mariadb() if flavor == "mariadb" else servers.modern())
+    installation = servers.mariadb() if flavor == "mariadb" else servers.modern()
+    old = primary(world, installation, make_rds_setting(world.directory, installation))
     create_heartbeat_table(old)
     new = standby(world, old, 2)
     _, node = relay(world, old)
@@ -373,7 +421,7 @@ def test_former_source_that_logs_heartbeats_is_no_second_writer_until_a_real_wri
     wait_for(lambda: "is a second writer" in node.command("status").stdout, what="the second writer")
 
 
-def test_first_offer_after_a_copy_serves_each_row_once(world: World, modern: Installation) -> None:
+def test_copy_that_is_left_out_serves_each_row_once(world: World, modern: Installation) -> None:
     old, new = primary(world, modern), world.server(modern, "new", server_id=2)
     workload.make_tables(new)
     _, node = relay(world, old)
@@ -387,6 +435,8 @@ def test_first_offer_after_a_copy_serves_each_row_once(world: World, modern: Ins
         for server in (old, new) if number < 4 else (new,):
             server.execute(f"CREATE TABLE shop.t{number} (id INT PRIMARY KEY)")
             server.execute(f"INSERT INTO shop.t{number} VALUES (1)")
+        if number == 3:
+            copy = new.gtid_executed()
     wait_same_rows(old, replica)
     words = ["source", "failover", "--to", address(new)]
     lacked = old.gtid_executed()
@@ -395,8 +445,8 @@ def test_first_offer_after_a_copy_serves_each_row_once(world: World, modern: Ins
     attach(early, node)
     wait_same_rows(old, early)
     refused = node.command(*words).stderr
-    first = re.findall(r"kingbus (source failover \S+ \S+ --[\w-]+ [\w:,.-]*\w)", refused)[0]
-    done = node.command(*first.split())
+    assert refused.index("accept-gap") < refused.index("--leave-out SET")
+    done = node.command(*words, "--leave-out", copy)
     assert done.returncode == 0, (refused, done)
     away.execute("START REPLICA")
     for each in (replica, away, early):
@@ -409,6 +459,25 @@ def test_first_offer_after_a_copy_serves_each_row_once(world: World, modern: Ins
     early.execute("START REPLICA")
     new.execute("INSERT INTO shop.t1 VALUES (2)")
     wait_same_rows(new, early)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("has_replicated", [False, True])
+def test_server_that_only_lists_the_relays_gtids_may_have_a_copy(
+    world: World, modern: Installation, has_replicated: bool
+) -> None:
+    scene = BlueGreen(world, modern)
+    scene.write_at_blue()
+    if has_replicated:
+        scene.purge_green()
+        scene.switch()
+        wait_same_rows(scene.green, scene.replica)
+        return
+    scene.green = world.server(modern, "new", server_id=4)
+    workload.make_tables(scene.green)
+    scene.green.execute(f"SET GLOBAL gtid_purged = '+{scene.blue.gtid_executed()}'")
+    scene.switch()
+    scene.take_gap(scene.wait_for_error("as if a copy tool had filled it"))
 
 
 @pytest.mark.thorough

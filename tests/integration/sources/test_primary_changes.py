@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import workload
+from tests.support import installations, workload
 from tests.support.servers import fetch_binlogs
 from tests.support.source.position_scene import Scene
+from tests.support.source.provider_sign import make_rds_setting
 from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 
@@ -42,7 +43,7 @@ def test_the_relay_finds_its_place_after_a_switch_under_load_and_a_change_of_lea
 
 def test_a_column_that_was_added_at_green_is_named_and_relayed(world):
     scene = Scene(world, "mysql-8.0")
-    green = scene.start_green("mysql-8.0")
+    green = scene.start_green("mysql-8.0", [make_rds_setting(world.directory, installations.release("mysql-8.0"))])
     green.execute("CREATE TABLE mysql.rds_heartbeat2 (id INT PRIMARY KEY)")
     scene.write(scene.blue)
     green.execute("ALTER TABLE store.orders ADD added INT")
@@ -57,7 +58,7 @@ def test_a_column_that_was_added_at_green_is_named_and_relayed(world):
     green.execute("INSERT INTO store.orders VALUES (100, 'new', 7)")
 
     status = scene.wait_stopped("ALTER TABLE store.orders at")
-    assert "heartbeat" not in status["error"]
+    assert "heartbeat" not in status["error"] and "accept-gap" not in status["hint"]
     assert "relayed first: ALTER TABLE" in scene.follow(status["hint"], "failover")
     rows = "SELECT * FROM store.orders"
     wait_for(lambda: scene.replica.execute(rows) == green.execute(rows), what="the column", explain=scene.cluster.logs)

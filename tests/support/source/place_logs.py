@@ -9,6 +9,7 @@ from kingbus.binlog import artificial
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.ingest import BinlogStreamParser
 from kingbus.inputs.places import Place
+from kingbus.mysql.providers import Provider
 from kingbus.source.choice.place.finder import build_resume_point, split_batch
 from kingbus.source.choice.place.matching import LogMatcher
 from kingbus.source.choice.place.transactions import TransactionSplitter
@@ -28,6 +29,8 @@ class Written:
     origin: int = BLUE
     table: str = "shop.orders"
     statement: str = ""
+    creation: str = ""
+    """The statement that precedes the row, as after CREATE TABLE ... SELECT."""
     is_compressed: bool = False
     columns: int = 1
     column_type: int = 3
@@ -91,6 +94,7 @@ class Log:
         head = zlib.crc32(table).to_bytes(8, "little")
         return [
             (EventType.QUERY, query(b"BEGIN")),
+            *([(EventType.QUERY, query(written.creation.encode()))] if written.creation else []),
             (EventType.TABLE_MAP, head + table),
             (written.rows, head + b"\2\0\1\xff" + unused_bits + written.tick.to_bytes(4, "little")),
             (EventType.XID, bytes(8)),
@@ -156,15 +160,24 @@ class Log:
         )
 
 
-def search(relay, server, *, batch_bytes=1 << 20, left_at=None, may_replicate=False, obstacle=None, **request):
+def search(
+    relay,
+    server,
+    *,
+    batch_bytes=1 << 20,
+    left_at=None,
+    may_replicate=False,
+    obstacle=None,
+    provider=Provider.RDS,
+    **request,
+):
     """Return the verdict for a relay that has the log or window `relay`, at a server with the log `server`."""
     request = PlaceRequest(**request)
     window = relay if isinstance(relay, Window) else relay.as_window(batch_bytes, left_at=left_at or {})
-    matcher = LogMatcher(window, server_id=server.server_id, at=request.at)
+    matcher = LogMatcher(window, server_id=server.server_id, provider=provider, at=request.at)
     feed(matcher, server, batch_bytes)
-    return decide_place(
-        matcher, ServerFacts(address="db:3306", may_replicate=may_replicate, obstacle=obstacle), request
-    )
+    facts = ServerFacts(address="db:3306", old_providers=[provider], may_replicate=may_replicate, obstacle=obstacle)
+    return decide_place(matcher, facts, request)
 
 
 def feed(matcher, server, batch_bytes):

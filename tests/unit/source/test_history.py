@@ -326,18 +326,18 @@ def test_divergence_record_serializes_identically_on_the_previous_release() -> N
 
 
 @pytest.mark.parametrize(
-    ("errant", "executed", "last_domain", "relayed"),
+    ("errant", "executed", "relayed"),
     [
-        ("2-2-3", "0-1-9", None, "2-2-3"),
-        ("0-2-12", "0-1-9", None, ""),  # the numbers fell
-        ("0-2-12,2-2-3", "0-1-9,1-1-4", 0, "2-2-3"),
-        ("1-2-3", "0-1-9,1-1-4", 0, ""),
-        ("1-2-6", "0-1-9,1-1-4", 0, "1-2-5..6"),
+        ("2-2-3", "0-1-9", "2-2-3"),
+        ("0-2-12", "0-1-9", ""),  # the numbers may have fallen
+        ("0-2-12,2-2-3", "0-1-9,1-1-4", "2-2-3"),
+        ("1-2-3", "0-1-9,1-1-4", ""),
+        ("1-2-6", "0-1-9,1-1-4", ""),
+        ("1-2-5..6", "0-1-9,1-2-4", "1-2-5..6"),
     ],
 )
-def test_mariadb_relays_errant_transactions_that_follow_the_position_in_their_domain(
-    errant: str, executed: str, last_domain: int | None, relayed: str
+def test_mariadb_is_certain_to_send_errant_transactions_only_in_a_domain_of_their_own(
+    errant: str, executed: str, relayed: str
 ) -> None:
-    last = None if last_domain is None else (make_domain_server_key(last_domain, 1), "", 9)
     sets = create_server_gtid_comparer(mariadb_info())
-    assert sets.select_relayed_gtids(gtids(errant), gtids(executed), last) == gtids(relayed)
+    assert sets.select_relayed_gtids(gtids(errant), gtids(executed)) == gtids(relayed)

@@ -7,6 +7,7 @@ from uuid import UUID
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.mysql.providers import Provider
 from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
 from kingbus.source.choice.decision import SourceDecision, decide_source_action
 from kingbus.source.choice.inputs import (
@@ -31,7 +32,7 @@ def of_b(numbers: str) -> GtidSet:
 
 
 def sort(*transactions: list[bytes], has_holes: bool = False) -> OwnTransactions:
-    sorter = OwnTransactionSorter(has_holes=has_holes)
+    sorter = OwnTransactionSorter(has_holes=has_holes, providers=[Provider.RDS])
     for number, events in enumerate(transactions, 1):
         for event in (gtid(B, number), *events):
             sorter.take(event, ALL)
@@ -92,11 +93,12 @@ def decide(known: RelaySourceState, purged: str, *, uuid: str = B, errant: str =
     return decide_source_action(known, report, SourceDecisionContext(health="doubtful", **more))
 
 
-def test_transaction_purged_before_a_replicated_one_is_errant_and_no_gap() -> None:
+def test_transaction_purged_before_a_replicated_one_is_errant_and_a_gap_first() -> None:
     decision = decide(relay(), f"{A}:1-4,{B}:1")
     assert decision.code == "errant" and "unknown" in decision.text
     assert f"`kingbus source failover --to a:1 --accept-errant {B}:1`" in decision.advice
-    assert "accept-gap" not in decision.advice and "--erase" not in decision.advice
+    assert decision.advice.startswith(f"Go on with a gap: `kingbus source accept-gap {B}:1`")
+    assert "--erase" not in decision.advice
 
 
 @pytest.mark.parametrize("is_replica", [False, True])

@@ -121,75 +121,41 @@ def test_an_earlier_change_is_named_and_relayed_or_left_out():
     relay, server = Log(BLUE, ORDERS), green([first], [*ORDERS[:3], second, *ORDERS[3:], *LATER])
     refused = search(relay, server)
     assert f"ALTER TABLE shop.orders at {server.start_of(first)}, rows of shop.orders at" in refused.text
-    assert pull(relay, server, **request_advised(refused)) == [first, second, *LATER]
+    assert pull(relay, server, **request_advised(refused, 1)) == [first, second, *LATER]
     assert pull(relay, server, errant_from=server.start_of(second)) == [second, *LATER]
-    assert pull(relay, server, **request_advised(refused, 1)) == LATER
+    assert pull(relay, server, **request_advised(refused, 2)) == LATER
     assert search(relay, server, errant_from=Place("log.000002", 5)).outcome is Outcome.REFUSED
 
 
-def test_after_a_copy_tool_the_first_offer_doubles_no_row():
-    copy = [replace(each, origin=GREEN) for each in ORDERS]
-    relay, server = Log(BLUE, ORDERS), green([*copy, *LATER])
-    refused = search(relay, server, at=server.start_of(LATER[0]), accepts_unproven=True)
-    assert pull(relay, server, **request_advised(refused)) == LATER
-    assert pull(relay, server, **request_advised(refused, 1)) == [*copy, *LATER]
-
-
-def test_ddl_at_a_server_that_has_replicated_nothing_is_still_offered_first():
-    row = Written(7, GREEN)
-    for own, relayed in [([alter(5), row], [alter(5), row]), ([row, alter(9)], [alter(9)])]:
-        relay, server = Log(BLUE, ORDERS), green([*own, *LATER])
-        refused = search(relay, server, at=server.start_of(LATER[0]), accepts_unproven=True)
-        assert pull(relay, server, **request_advised(refused)) == [*relayed, *LATER]
-
-
-def test_after_a_loaded_dump_the_first_offer_relays_only_the_later_changes():
-    dump = [Written(1, GREEN, statement="CREATE TABLE shop.orders (id INT)"), Written(2, GREEN)]
-    relay, server = Log(BLUE, ORDERS), green([*dump, *ORDERS[4:], *LATER])
-    assert pull(relay, server, **request_advised(search(relay, server))) == LATER
-    server = green([*dump, *ORDERS[4:8], alter(3200), *ORDERS[8:], *LATER])
-    assert pull(relay, server, **request_advised(search(relay, server))) == [alter(3200), *LATER]
-
-
-def test_a_table_that_only_the_new_server_has_filled_is_no_copy():
-    own = [Written(1, GREEN, statement="CREATE TABLE shop.notes (id INT)"), Written(2, GREEN, table="shop.notes")]
-    relay, server = Log(BLUE, ORDERS), green([*own, *ORDERS, *LATER])
-    assert pull(relay, server, **request_advised(search(relay, server))) == [*own, *LATER]
-
-
-def test_rows_from_before_the_relay_are_not_relayed_first_but_a_replicas_ddl_is():
-    relay, old = Log(BLUE, ORDERS).as_window(started_at=EPOCH + 1), [alter(1), Written(2, GREEN), Written(3, GREEN)]
-    for own, relayed in [(old, []), ([*old, alter(4)], [alter(4)]), ([alter(4)], [alter(4)])]:
-        server = green([*own, *ORDERS, *LATER])
-        refused = search(relay, server)
-        assert ("It is unknown whether readers have the rows" in refused.text) == (own != relayed)
-        assert pull(relay, server, **request_advised(refused)) == [*relayed, *LATER]
-    server = green([*old, *(replace(each, columns=2) for each in ORDERS), *LATER])
-    assert pull(relay, server, **request_advised(search(relay, server))) == [*old, *LATER], "blue lacks that column"
-
-
-@pytest.mark.parametrize(("table", "is_relayed"), [("shop.notes", True), ("shop.orders", False)])
-def test_rows_that_may_be_a_copy_are_left_out_first_only_if_the_relay_has_rows_of_their_table(table, is_relayed):
-    row = Written(7000, GREEN, table=table)
-    relay, server = Log(BLUE, ORDERS), green([row, *LATER])
-    refused = search(relay, server, at=server.start_of(LATER[0]), accepts_unproven=True)
-    assert "It is unknown whether its rows are a copy" in refused.text
-    assert pull(relay, server, **request_advised(refused)) == [row] * is_relayed + LATER
-    assert pull(relay, server, **request_advised(refused, 1)) == [row] * (not is_relayed) + LATER
+@pytest.mark.parametrize("has_replicated", [False, True])
+@pytest.mark.parametrize(
+    "own",
+    [
+        [Written(2, GREEN)],
+        [Written(2, GREEN, table="shop.notes"), alter(5)],
+        [Written(1, GREEN, statement="CREATE TABLE shop.orders (id INT)"), Written(2, GREEN)],
+    ],
+)
+def test_nothing_is_guessed_about_rows_from_before_all_that_a_server_has_replicated(own, has_replicated):
+    relay, server = Log(BLUE, ORDERS), green([*own, *ORDERS * has_replicated, *LATER])
+    named = {} if has_replicated else {"at": server.start_of(LATER[0]), "accepts_unproven": True}
+    refused = search(relay, server, **named)
+    assert request_advised(refused) == {"at": server.start_of(LATER[0]), "is_gap": True}
+    assert [pull(relay, server, **request_advised(refused, each)) for each in range(3)] == [LATER, own + LATER, LATER]
 
 
 def test_a_server_that_took_the_old_ones_id_has_still_replicated():
     row = Written(2000, GREEN)
     relay, server = Log(BLUE, ORDERS), green([*ORDERS[:4], row, *ORDERS[4:]])
     server.server_id = BLUE
-    assert pull(relay, server, **request_advised(search(relay, server))) == [row]
+    assert pull(relay, server, **request_advised(search(relay, server), 1)) == [row]
 
 
 def test_a_column_whose_statement_is_purged_is_still_named():
     relay, server = Log(BLUE, ORDERS), green([*(replace(each, columns=2) for each in ORDERS), *LATER])
     refused = search(relay, server)
-    assert "other columns in shop.orders" in refused.text
-    assert pull(relay, server, **request_advised(refused)) == LATER
+    assert "other columns in shop.orders" in refused.text and request_advised(refused)["is_gap"]
+    assert pull(relay, server, **request_advised(refused, 1)) == LATER
 
 
 def test_leaving_out_the_statement_does_not_hide_its_column():
@@ -291,7 +257,7 @@ def test_the_start_of_a_file_is_checked_like_any_other_place(version):
 
 
 def test_what_the_relay_has_received_since_an_earlier_question_is_no_change():
-    matcher = matching.LogMatcher(Log(BLUE, ORDERS[:3]).as_window(), server_id=GREEN)
+    matcher = matching.LogMatcher(Log(BLUE, ORDERS[:3]).as_window(), server_id=GREEN, provider=None)
     feed(matcher, green(ORDERS[5:8]), 150)
     matcher.move_window(Log(BLUE, ORDERS).as_window())
     server = green([*ORDERS[5:], *LATER])

@@ -10,30 +10,28 @@ import pytest
 from kingbus.admin.failover.source_switch import describe_earlier_waiver, leaves_checks_to_receiver
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
+from kingbus.mysql.providers import Provider
 from kingbus.pb.command_pb2 import ReceiverSession, RetiredServer, SourceChoice, SourceConfig
 from kingbus.rows.table_maps import TableMapColumn
 from kingbus.source.choice.anonymous_part import AnonymousPart
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.columns import ColumnDifference, select_unexplained
 from kingbus.source.choice.content import ComparableTransactionPrefix, TransactionChange
-from kingbus.source.choice.copies import find_copy_to_record, select_copied_gtids, select_table_beyond
+from kingbus.source.choice.copies import find_copy_to_record, select_table_beyond
 from kingbus.source.choice.decision import SourceDecision, decide_source_action
 from kingbus.source.choice.differences import find_accepted_gtids_to_relay
 from kingbus.source.choice.inputs import (
     CandidateServerReport,
-    CopiedTransactions,
     HistoryComparison,
     OldSourceReport,
     RelaySourceState,
     SourceDecisionContext,
 )
 from kingbus.source.choice.inquiry import ServerExamination
-from kingbus.source.choice.own_transactions import CHANGES_MAX, OwnTransactions, OwnTransactionSorter
-from kingbus.source.choice.place import overtaking
+from kingbus.source.choice.own_transactions import CHANGES_MAX, LaterDdl, OwnTransactions, OwnTransactionSorter
 from kingbus.source.choice.place.verdict import Outcome
 from kingbus.source.choice.records import derive_source_choice
 from kingbus.source.choice.unshared import find_gtids_never_to_arrive, find_gtids_to_waive
-from kingbus.source.choice.weighing import Overtaken
 from tests.support.binlog.transactions import between_begin_and_commit, gtid, rows_of, statement
 from tests.support.printed_commands import assert_complete, commands_in
 from tests.support.source.place_logs import BLUE, EPOCH, GREEN, Log, Written, search
@@ -80,9 +78,16 @@ def numbers(uuid: str, first: int, last: int) -> GtidSet:
 
 
 def sort(
-    uuid: str, first: int, written: Sequence[Written], differences: dict[str, ColumnDifference] | None = None
+    uuid: str,
+    first: int,
+    written: Sequence[Written],
+    differences: dict[str, ColumnDifference] | None = None,
+    provider: Provider | None = Provider.RDS,
 ) -> OwnTransactions:
-    sorter, gtids = OwnTransactionSorter(has_holes=False), numbers(uuid, first, first + len(written) - 1)
+    sorter, gtids = (
+        OwnTransactionSorter(has_holes=False, providers=[provider]),
+        numbers(uuid, first, first + len(written) - 1),
+    )
     sorter.seek_ddl_for(differences or {})
     for number, each in enumerate(written, first):
         if sorter.is_full:
@@ -113,6 +118,10 @@ def green(own: int = 0, **more: Any) -> CandidateServerReport:
     )
 
 
+def list_failovers(advice: str) -> list[str]:
+    return [each for each in commands_in(advice) if each.startswith("kingbus source failover")]
+
+
 def goes_on_with_gtids(early: Sequence[Written], late: Sequence[Written]) -> bool:
     known, report = relay(5 + len(late), own_transactions=sort(B, 1, early)), green(len(early))
     lacked = find_gtids_never_to_arrive(known, report, MOVED, decide_source_action(known, report, MOVED))
@@ -135,6 +144,17 @@ def test_both_modes_decide_the_same(name: str) -> None:
     assert (goes_on_with_gtids(early, late), goes_on_without_gtids(early, late)) == (goes_on, goes_on)
 
 
+@pytest.mark.parametrize("provider", [None, *Provider])
+@pytest.mark.parametrize("table", ["rds_heartbeat2", "heartbeat"])
+def test_a_providers_table_is_bookkeeping_only_at_its_servers(table: str, provider: Provider | None) -> None:
+    is_harmless = provider in ({Provider.CLOUD_SQL} if table == "heartbeat" else {Provider.RDS, Provider.AURORA})
+    beat, first, last = Written(2000, GREEN, table=f"mysql.{table}"), Written(1000), Written(3000)
+    assert bool(sort(B, 1, [beat], provider=provider).harmless) == is_harmless
+    for blue, own in (([first, last], [beat]), ([first, last, replace(beat, tick=4000, origin=BLUE)], [])):
+        verdict = search(Log(BLUE, blue), Log(GREEN, [first, *own, last], created=EPOCH - 100), provider=provider)
+        assert (verdict.outcome is Outcome.FOUND) == is_harmless
+
+
 def sql(text: str) -> Written:
     return Written(0, statement=text)
 
@@ -149,151 +169,78 @@ UPDATE, DELETE = Written(0, rows=EventType.UPDATE_ROWS), Written(0, rows=EventTy
 TRUNCATE, NOTE = sql("TRUNCATE shop.orders"), replace(UPDATE, table="shop.notes")
 STATEMENT, KEY = sql("INSERT INTO shop.orders (id) VALUES (1)"), "ADD FOREIGN KEY (a) REFERENCES notes (id)"
 TRIGGER = sql("CREATE TRIGGER shop.t BEFORE INSERT ON shop.orders FOR EACH ROW SET NEW.b = 1")
-OVERTAKEN, UNKNOWN = "Its changes of shop.orders are overtaken", "It is unknown whether its changes"
-ORDERS = {
-    # Green's changes, what follows them in its log and the relay has, and what the refusal says about that.
-    "a backfill, then an update": ([ALTER, UPDATE], [ROW, UPDATE, ROW], OVERTAKEN),
-    "an update, then a delete": ([UPDATE], [DELETE], OVERTAKEN),
-    "a delete, then a statement": ([DELETE], [sql("UPDATE shop.orders SET c = 1")], OVERTAKEN),
-    "both compressed": ([replace(UPDATE, is_compressed=True)], [replace(DELETE, is_compressed=True)], OVERTAKEN),
-    "a statement, then an insert": ([sql("UPDATE shop.orders SET c = 1")], [ROW], OVERTAKEN),
-    "a truncation": ([TRUNCATE], [ROW], OVERTAKEN),
-    "a swapped table": ([SWAP], [ROW], OVERTAKEN),
-    "a rename by ALTER": ([sql("ALTER TABLE shop.orders RENAME TO shop.old")], [ROW], OVERTAKEN),
-    "a dropped table": ([sql("DROP TABLE shop.orders")], [ROW], OVERTAKEN),
-    "a dropped partition": ([sql("ALTER TABLE shop.orders DROP PARTITION p")], [ROW], OVERTAKEN),
-    "a dropped schema": ([sql("DROP DATABASE shop")], [ROW], "Its changes of shop.* are overtaken"),
-    "a function at green": ([sql("SELECT shop.f()")], [ROW], UNKNOWN),
-    "a function at blue": ([UPDATE], [sql("SELECT shop.f()")], f"{UNKNOWN} of shop.orders"),
-    "a row that is deleted again": ([ROW, DELETE], [UPDATE], "so it may be that neither"),
-    "a backfill, then inserts": ([ALTER, UPDATE], [ROW, ROW], ""),
-    "inserts": ([ROW], [UPDATE, DELETE], ""),
-    "a column": ([ALTER], [UPDATE], ""),
-    "a wider column": ([sql("ALTER TABLE shop.orders MODIFY id BIGINT")], [UPDATE], ""),
-    "indexes": ([sql("CREATE INDEX i ON shop.orders (c)"), sql("DROP INDEX j ON shop.orders")], [UPDATE], ""),
-    "a new table": ([sql("CREATE TABLE shop.notes (id INT)"), NOTE], [UPDATE], ""),
-    "an account": ([sql("CREATE USER u"), sql("GRANT SELECT ON shop.orders TO u"), sql("DROP USER v")], [UPDATE], ""),
-    "another table": ([TRUNCATE], [NOTE], ""),
-    "only harmless ones follow": ([TRUNCATE, sql("SELECT shop.f()")], [BEAT, ANALYZE, OPTIMIZE], ""),
-    "a column at both": ([ALTER], [ROW, alter("ADD y INT"), ROW], OVERTAKEN),
-    "a value at both": ([alter("MODIFY e ENUM('a', 'b')")], [alter("MODIFY e ENUM('a', 'c')")], OVERTAKEN),
-    "a column, then a swap": ([ALTER], [SWAP], OVERTAKEN),
-    "a column, then a drop": ([ALTER], [sql("DROP TABLE shop.orders")], OVERTAKEN),
-    "a column, then a conversion": ([ALTER], [alter("CONVERT TO CHARSET utf8mb4")], OVERTAKEN),
-    "a character set, then a table": ([CHARSET], [sql("CREATE TABLE shop.n (v TEXT)")], "of shop.* are overtaken"),
-    "an insert, then a truncation": ([ROW], [TRUNCATE], OVERTAKEN),
-    "an insert, then a swap": ([ROW], [SWAP], OVERTAKEN),
-    "an insert, then other columns": ([ROW], [alter("MODIFY a INT AFTER b")], OVERTAKEN),
-    "an update, then a column": ([UPDATE], [ALTER], OVERTAKEN),
-    "a counted column": ([alter("ADD n INT AUTO_INCREMENT PRIMARY KEY")], [ROW], OVERTAKEN),
-    "a default of now": ([alter("ADD z DATETIME(6) NOT NULL DEFAULT CURRENT_TIMESTAMP(6)")], [ROW], OVERTAKEN),
-    "a computed default": ([alter("ADD z INT DEFAULT (a * 2)")], [UPDATE], OVERTAKEN),
-    "a moved column": ([alter("MODIFY a INT AFTER b")], [ROW], OVERTAKEN),
-    "a first column": ([alter("ADD z INT FIRST")], [ROW], OVERTAKEN),
-    "a column in place of another": ([alter("DROP b, ADD c INT")], [ROW], OVERTAKEN),
-    "a dropped column, then a new one": ([alter("DROP b"), ALTER], [ROW], OVERTAKEN),
-    "a new column, then a dropped one": ([ALTER, alter("DROP b")], [ROW], OVERTAKEN),
-    "a new column that loses its default": (
-        [alter("ADD z INT DEFAULT 1"), alter("ALTER z DROP DEFAULT")],
-        [ROW],
-        OVERTAKEN,
-    ),
-    "a new column with another default": ([alter("ADD z INT"), alter("MODIFY z INT DEFAULT 5")], [ROW], OVERTAKEN),
-    "a new column that is widened": ([alter("ADD z INT DEFAULT 5"), alter("MODIFY z BIGINT DEFAULT 5")], [ROW], ""),
-    "a default, then a statement": ([alter("ALTER b SET DEFAULT 7")], [STATEMENT], OVERTAKEN),
-    "a trigger, then a statement": ([TRIGGER], [STATEMENT], OVERTAKEN),
-    "a default and a trigger, then rows": ([alter("ALTER b SET DEFAULT 7"), TRIGGER], [ROW, UPDATE], ""),
-    "a dropped foreign key": ([alter("DROP FOREIGN KEY f")], [NOTE], "later updates or deletes in shop.*."),
-    "a cascading key": ([alter(f"{KEY} ON DELETE CASCADE")], [NOTE], "later updates or deletes in shop.notes."),
-    "a cascading key to a quiet table": ([alter(f"{KEY} ON DELETE CASCADE")], [UPDATE], ""),
-    "a restricting key": ([alter(KEY)], [NOTE], ""),
-    "a dropped foreign key, then inserts": ([alter("DROP FOREIGN KEY f")], [ROW], ""),
-    "keys and defaults at blue": ([TRUNCATE], [alter("DROP FOREIGN KEY f"), alter("ALTER b SET DEFAULT 7")], ""),
-    "a counted column in a quiet table": ([alter("ADD n SERIAL")], [NOTE, INDEX], ""),
-    "a column that is dropped again": ([ALTER, alter("DROP c")], [ROW], ""),
-    "a dropped column": ([alter("DROP b")], [ROW], ""),
-    "constant defaults": ([alter("ADD y INT NOT NULL DEFAULT 0 AFTER b, ADD z CHAR(9) DEFAULT 'é'")], [ROW], ""),
-    "a generated column": ([alter("ADD z INT AS (a * 2) STORED")], [UPDATE], ""),
-    "a column, then emptied": ([ALTER], [TRUNCATE, alter("DROP PARTITION p")], ""),
-    "a column, then statements": ([ALTER], [sql("SELECT shop.f()"), sql("UPDATE shop.orders SET b = 1")], ""),
-    "a column, then no new table": ([ALTER], [sql("CREATE TABLE IF NOT EXISTS shop.orders (id INT)")], ""),
-    "indexes and options at blue": ([ROW, ALTER, TRUNCATE], [INDEX, alter("COMMENT 'c', ENGINE=InnoDB")], ""),
-    "indexes and options at green": ([INDEX, alter("ROW_FORMAT=DYNAMIC")], [ALTER, TRUNCATE], ""),
-    "a character set, then rows": ([CHARSET], [ROW, ALTER, sql("CREATE TABLE shop.n (v TEXT) CHARSET latin1")], ""),
-}
+NO_ADDITIONS = [
+    *(ROW, UPDATE, DELETE, TRUNCATE, SWAP, CHARSET, TRIGGER, STATEMENT),
+    *map(sql, ("SELECT shop.f()", "CREATE USER u", "CREATE TABLE shop.n (id INT)", "DROP TRIGGER shop.t")),
+    *map(sql, ("CREATE UNIQUE INDEX i ON shop.orders (c)", "DROP INDEX j ON shop.orders")),
+    *map(alter, ("MODIFY id BIGINT", "DROP b", "ADD c INT, DROP b", "DROP FOREIGN KEY f", KEY, "ADD UNIQUE (a)")),
+    *map(alter, ("ADD z INT FIRST", "ADD z INT AFTER a", "ADD n SERIAL", "ADD z INT UNIQUE", "ADD z INT AS (a * 2)")),
+    *map(alter, ("ADD z INT DEFAULT (a * 2)", "ADD z DATETIME DEFAULT NOW()", "ADD z TIMESTAMP", "CHARSET latin1")),
+    *map(alter, ("ADD z DATETIME NULL ON UPDATE NOW()", "ADD (y INT, z DATETIME ON UPDATE NOW())")),
+    *map(alter, ("ADD z INT, ALTER z SET DEFAULT 1", "ADD z INT, RENAME TO shop.n", "ADD z INT CHECK (z > a)")),
+    *map(alter, ("ADD z INT PARTITION BY KEY (id)", "ADD PARTITION PARTITIONS 2", "ADD SYSTEM VERSIONING")),
+]
+ADDITIONS = [
+    *(ALTER, INDEX, alter("ADD INDEX i (a, b), ALGORITHM=INPLACE, LOCK=NONE"), alter("ADD z TIMESTAMP NULL")),
+    alter("ADD COLUMN y DECIMAL(5, 2) NOT NULL DEFAULT 0, ADD z CHAR(9) DEFAULT 'é' COMMENT 'on update', ADD KEY (y)"),
+]
+LATER_DDL = [
+    *(ALTER, INDEX, SWAP, TRUNCATE, TRIGGER, sql("CREATE TABLE shop.next LIKE shop.orders")),
+    *(sql("CREATE TABLE other.n SELECT * FROM shop.orders"), sql("CREATE VIEW shop.v AS SELECT * FROM shop.orders")),
+    replace(ROW, table="shop.next", creation="CREATE TABLE `next` (id INT) START TRANSACTION"),
+]
+LATER_WRITES = [ROW, UPDATE, replace(DELETE, is_compressed=True), STATEMENT, ANALYZE, PROVIDERS_DDL, sql("DROP USER u")]
 
 
-def refuse_in_both_modes(early: Sequence[Written], later: Sequence[Written], batch_bytes: int) -> list[tuple[str, str]]:
-    """Return the texts and advice. Blue has also updated the table before, and after all that the relay has."""
+def list_first_verbs(early: Sequence[Written], later: Sequence[Written], batch_bytes: int = 1 << 20) -> list[str]:
+    """Return what each mode offers first. Blue has also run DDL before green's changes, and after the relay's end."""
     own = [replace(each, tick=2000 + number, origin=GREEN) for number, each in enumerate(early)]
     served = [replace(each, tick=3000 + number) for number, each in enumerate([*later, BEAT])]
-    first = replace(UPDATE, tick=1000)
-    written = [first, *own, *served, replace(UPDATE, tick=4000)]
+    first = replace(INDEX, tick=1000)
+    written = [first, *own, *served, replace(TRUNCATE, tick=4000)]
     verdict = search(Log(BLUE, [first, *served]), Log(GREEN, written, created=EPOCH - 100), batch_bytes=batch_bytes)
-    check, errant = overtaking.OrderCheck(), numbers(str(UUID(int=GREEN)), 2000, 2999)
-    for _, parts in Log(GREEN, written, has_gtids=True).iter_split(batch_bytes):
-        for part in parts:
-            check.add_by_gtids(part, 0, errant=errant, served=numbers(str(UUID(int=BLUE)), 1, served[-1].tick))
-    known = relay(own_transactions=replace(sort(B, 1, early), overtaken=check.find_overtaken()))
-    decision = decide_source_action(known, green(len(early)), MOVED)
-    return [(verdict.text, verdict.advice), (decision.text, decision.advice)]
+    parts = (part for _, parts in Log(GREEN, served, has_gtids=True).iter_split(batch_bytes) for part in parts)
+    ddl = next((text for part in parts for _, text in part.iter_ddl(part.starts > 0)), "")
+    known = relay(own_transactions=replace(sort(B, 1, early), later_ddl=LaterDdl(ddl)))
+    both = verdict.advice, decide_source_action(known, green(len(early)), MOVED).advice
+    for advice in both:
+        assert_complete(advice)
+    return ["relay" if "--accept-errant" in (it := commands_in(each)[0]) else it.split()[2] for each in both]
+
+
+@pytest.mark.parametrize("change", NO_ADDITIONS, ids=str)
+def test_both_modes_offer_a_gap_first_for_anything_but_additions(change: Written) -> None:
+    for early in ([change], [ALTER, change], [change, INDEX]):
+        assert list_first_verbs(early, [ROW]) == ["accept-gap"] * 2
 
 
 @pytest.mark.parametrize("batch_bytes", [100, 1 << 20])
-@pytest.mark.parametrize("name", ORDERS)
-def test_both_modes_offer_a_gap_first_only_for_overtaken_changes(name: str, batch_bytes: int) -> None:
-    early, later, said = ORDERS[name]
-    for text, advice in refuse_in_both_modes(early, later, batch_bytes):
-        assert said in text and ("neither relaying nor leaving out" in text) == bool(said)
-        assert ("changed other rows than the old source did" in advice) == bool(said)
-        assert "Not all of its later log" not in text
-        assert_complete(advice)
-        verbs = [each.split()[2] for each in commands_in(advice) if each != "kingbus source start"]
-        assert verbs == ["accept-gap"] * bool(said) + ["failover", "failover"]
+def test_both_modes_offer_to_relay_additions_first_unless_the_old_source_has_run_ddl(batch_bytes: int) -> None:
+    for early in (*([each] for each in ADDITIONS), [BEAT, *ADDITIONS, FLUSH], [INDEX] * (CHANGES_MAX + 5)):
+        assert list_first_verbs(early, LATER_WRITES, batch_bytes) == ["relay"] * 2, early
+    for ddl in LATER_DDL:
+        assert list_first_verbs([ALTER], [ROW, ddl, ROW], batch_bytes) == ["accept-gap"] * 2, ddl
 
 
-def test_what_is_too_much_to_read_counts_as_overtaken(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(overtaking, "PARSED_MAX", 2)
-    for text, advice in refuse_in_both_modes([UPDATE], [sql("DELETE FROM shop.notes")] * 9, 100):
-        assert f"{UNKNOWN} of shop.orders" in text and "accept-gap" in commands_in(advice)[0]
+@pytest.mark.parametrize("later", [None, LaterDdl(unread_from="log.000002:4")])
+def test_addition_is_not_proven_until_the_later_log_is_read(later: LaterDdl | None) -> None:
+    own = replace(sort(B, 1, [ALTER]), later_ddl=later)
+    refused = decide_source_action(relay(own_transactions=own), green(1), MOVED)
+    assert commands_in(refused.advice)[0] == f"kingbus source accept-gap {B}:1"
+    assert refused.advice.startswith("They may need no gap, so first wait") == (later is not None)
 
 
-def test_much_to_read_leaves_a_new_column_its_first_offer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(overtaking, "PARSED_MAX", 2)
-    for text, advice in refuse_in_both_modes([ALTER], [sql("TRUNCATE shop.notes")] * 9, 100):
-        assert "If the old source ran DDL on shop.orders" in text and "--accept-errant" in commands_in(advice)[0]
-    for text, _ in refuse_in_both_modes([ALTER], [*[replace(ROW, is_compressed=True)] * 9, SWAP], 1 << 20):
-        assert OVERTAKEN in text
+def named(name: str) -> TableMapColumn:
+    return replace(INT, name=name, has_logged_name=True)
 
 
-def named(name: str, *members: bytes) -> TableMapColumn:
-    return replace(INT, name=name, has_logged_name=True, members=list(members))
-
-
-@pytest.mark.parametrize(
-    ("clause", "after", "is_overtaken"),
-    [
-        ("MODIFY e ENUM('a', 'c', 'b')", [named("id"), named("e", b"a", b"c", b"b")], True),
-        ("MODIFY e ENUM('a', 'b', 'c')", [named("id"), named("e", b"a", b"b", b"c")], False),
-        ("ADD z INT AFTER id", [named("id"), named("z"), named("e", b"a", b"b")], True),
-        ("ADD z INT AFTER e", [named("id"), named("e", b"a", b"b"), named("z")], False),
-        ("DROP id", [named("e", b"a", b"b")], True),
-        ("DROP e", [named("id")], False),
-    ],
-)
-def test_table_maps_show_moved_values(clause: str, after: list[TableMapColumn], is_overtaken: bool) -> None:
-    columns = {"shop.orders": ColumnDifference("other", [named("id"), named("e", b"a", b"b")], after)}
+@pytest.mark.parametrize("names", [("id", "e", "z"), ("id", "z", "e"), ()])
+def test_only_table_maps_show_that_a_column_with_after_is_the_last(names: tuple[str, ...]) -> None:
+    columns = {"shop.orders": ColumnDifference("other", [named("id"), named("e")], [*map(named, names)] or [INT] * 3)}
     report = replace(green(1), proof=HistoryComparison(errant=numbers(B, 1, 1), other_columns=columns))
-    refused = decide_source_action(relay(own_transactions=sort(B, 1, [alter(clause)])), report, MOVED)
-    assert (OVERTAKEN in refused.text) == ("accept-gap" in commands_in(refused.advice)[0]) == is_overtaken
-
-
-@pytest.mark.parametrize("names", [("id", "e"), ("e", "id"), ()])
-def test_table_maps_show_whether_a_placed_column_has_moved(names: tuple[str, ...]) -> None:
-    found = Overtaken(tables=frozenset({"shop.orders"}), placed=frozenset({"shop.orders"}))
-    columns = {"shop.orders": ColumnDifference("other", [named("id"), named("e")], [*map(named, names)] or [INT, INT])}
-    own = sort(B, 1, [alter("MODIFY e BIGINT AFTER id")])
-    assert bool(found.with_moved_values(columns, own.redefinitions)) == (names != ("id", "e"))
+    own = replace(sort(B, 1, [alter("ADD z INT AFTER e")]), later_ddl=LaterDdl())
+    first = commands_in(decide_source_action(relay(own_transactions=own), report, MOVED).advice)[0]
+    assert ("--accept-errant" in first) == (names == ("id", "e", "z"))
 
 
 @pytest.mark.parametrize("last", [ALTER, ROW])
@@ -302,7 +249,7 @@ def test_ddl_for_other_columns_is_sought_among_any_number_of_changes(last: Writt
     own, errant = sort(B, 1, written, WIDER), numbers(B, 1, len(written))
     assert bool(select_unexplained(WIDER, own.redefinitions)) == own.has_read(errant) == (last is ROW)
     report = replace(green(len(written)), proof=HistoryComparison(errant=errant, other_columns=WIDER))
-    first = commands_in(decide_source_action(relay(own_transactions=own), report, MOVED).advice)[0]
+    first = list_failovers(decide_source_action(relay(own_transactions=own), report, MOVED).advice)[0]
     assert first.endswith(f"--accept-errant {errant}" + " --accept-unproven" * (last is ROW))
 
 
@@ -354,23 +301,17 @@ def test_managed_server_that_lacks_transactions_is_not_told_to_replicate_from_th
     assert commands_in(advise("mysql-bin-changelog.000003")) == [f"kingbus source give-up {A}:6"]
 
 
-def test_first_offer_is_to_relay_a_change_but_to_leave_out_a_copy() -> None:
-    copied = replace(
-        green(2), proof=HistoryComparison(copy=CopiedTransactions(own=numbers(B, 1, 2), is_end_known=True))
-    )
-    for report, options in (
-        (green(2), ["--accept-errant", "--leave-out"]),
-        (copied, ["--leave-out", "--accept-errant"]),
-    ):
-        advice = decide_source_action(relay(), report, MOVED).advice
-        assert_complete(advice)
-        assert commands_in(advice) == [f"kingbus source failover --to a:1 {each} {B}:1-2" for each in options]
+def test_server_that_has_written_instead_of_the_relays_last_transactions_is_offered_a_gap_first() -> None:
+    known, report = relay(6, newest_file_name="mysql-bin-changelog.000003"), replace(green(2), proof=None)
+    first, *_, last = commands_in(decide_source_action(known, report, MOVED).advice)
+    assert (first, last) == (f"kingbus source accept-gap {B}:1-2", f"kingbus source give-up {A}:6")
 
 
-def test_no_set_is_offered_to_be_left_out_if_the_end_of_a_copy_is_unknown() -> None:
-    copy = CopiedTransactions(own=numbers(B, 1, 2), is_end_known=False)
-    advice = decide_source_action(relay(), replace(green(2), proof=HistoryComparison(copy=copy)), MOVED).advice
-    assert commands_in(advice)[0] == "kingbus source failover --to a:1 --leave-out SET"
+def test_possible_copy_is_a_gap_first_and_no_set_is_offered_to_be_left_out() -> None:
+    report = replace(green(2), proof=HistoryComparison(copy=numbers(B, 1, 2)))
+    advice = decide_source_action(relay(), report, MOVED).advice
+    assert commands_in(advice)[0] == f"kingbus source accept-gap {B}:1-2"
+    assert list_failovers(advice)[0] == "kingbus source failover --to a:1 --leave-out SET"
 
 
 @pytest.mark.parametrize(("named", "is_allowed"), [(f"{B}:1-2", True), (f"{B}:1-3", False), (f"{A}:6", False)])
@@ -473,12 +414,13 @@ def test_purged_transactions_are_refused_with_all_that_would_be_refused_next(pur
         assert (WIDER_TEXT in refused.text) == ("read the schema anew" in refused.advice) == bool(columns)
         advised = [each for each in commands_in(refused.advice) if each.startswith(failover)]
         assert advised == [f"{failover} {each}" for each in commands]
+        assert commands_in(refused.advice)[0] == f"kingbus source accept-gap {B}:1-{2 if written is BEAT else 3}"
 
 
 def test_only_the_offer_to_leave_out_ddl_accepts_its_columns() -> None:
     report = replace(green(1), proof=HistoryComparison(errant=numbers(B, 1, 1), other_columns=WIDER))
     refused = decide_source_action(relay(own_transactions=sort(B, 1, [ALTER])), report, MOVED)
-    options = [each.partition("a:1 ")[2] for each in commands_in(refused.advice)]
+    options = [each.partition("a:1 ")[2] for each in list_failovers(refused.advice)]
     assert options == [f"--accept-errant {B}:1", f"--leave-out {B}:1 --accept-unproven"]
     assert "Before you leave them out" in refused.advice
     unread = decide_source_action(relay(), report, MOVED)
@@ -522,20 +464,6 @@ def inserted(uuid: str, number: int, second: int, row: bytes) -> ComparableTrans
 
 
 @pytest.mark.parametrize(
-    ("logged", "end"),
-    [
-        ([(8, b"1"), (11, b"2"), (12, b"3")], 2),
-        ([(11, b"1"), (11, b"2"), (12, b"3")], 0),  # The copy began later, so another table may follow.
-        ([(8, b"1"), (11, b"2"), (12, b"2")], 0),
-        ([(8, b"1"), (9, b"2"), (12, b"3")], 0),
-    ],
-)
-def test_copy_ends_at_the_relays_last_change_only_if_that_is_certain(logged: list[tuple[int, bytes]], end: int) -> None:
-    theirs = [inserted(B, number, *each) for number, each in enumerate(logged, 1)]
-    assert select_copied_gtids(inserted(A, 5, 10, b"2"), theirs, numbers(B, 1, 3)) == numbers(B, 1, end)
-
-
-@pytest.mark.parametrize(
     ("logged", "table"),
     [
         ([(11, b"1", "orders"), (11, b"2", "orders")], ""),
@@ -573,7 +501,7 @@ def test_a_relay_takes_the_waivers_of_another_only_if_that_one_will_serve_it(sto
         (0, "relayed", False, False),
         (3, "left out", False, True),
         (3, "left out", True, False),
-        (3, "purged", False, False),
+        (3, "purged", False, True),
     ],
 )
 def test_waived_transactions_stand_for_given_up_ones_only_after_a_copy(

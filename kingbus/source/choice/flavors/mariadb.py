@@ -245,17 +245,24 @@ class MariaDBServerGtidSets(ServerGtidSets):
                 found.add(key, tag, first, last)
         return found
 
-    def select_relayed_gtids(self, errant: GtidSet, executed: GtidSet, last: Gtid | None) -> GtidSet:
-        """Return those that follow the relay's position in their domain, because MariaDB sends only these.
+    def select_relayed_gtids(self, errant: GtidSet, executed: GtidSet) -> GtidSet:
+        """Return those in domains that no other server has written to.
 
-        In the domain of the relay's last transaction, errant ones precede that position whatever their numbers are.
+        MariaDB sends only what follows the relay's position in a domain, and numbers do not show that order.
         """
-        position, found = MariadbGtidPosition.from_gtid_set(executed), GtidSet()
-        passed = {_gtid_domain_of_key(last[0])} if last else set(position.last if len(position.last) == 1 else ())
-        for key, tag, first, end in errant.runs():
-            if _gtid_domain_of_key(key) not in passed and end > position.sequence_in_domain(key):
-                found.add(key, tag, max(first, position.sequence_in_domain(key) + 1), end)
-        return found
+        keys = _domain_and_server_keys(executed)
+        return errant.filter_by_uuids(
+            {key for key in errant.uuids() if _gtid_domain_of_key(key) not in map(_gtid_domain_of_key, keys - {key})}
+        )
+
+    def plan_gap_for_errant(self, errant: GtidSet, executed: GtidSet) -> tuple[GtidSet, GtidSet]:
+        """In a shared domain a dump cannot skip single transactions, so the gap reaches to the server's last one."""
+        shared = errant.subtract(self.select_relayed_gtids(errant, executed))
+        domains, lacked = set(map(_gtid_domain_of_key, shared.uuids())), self.find_gtids_missing_at_relay(executed)
+        keys = {key for key in lacked.uuids() if _gtid_domain_of_key(key) in domains}
+        ends = binlog_gtid_position(self.info).last
+        last_writers = {make_domain_server_key(domain, server) for domain, (server, _) in ends.items()}
+        return errant.union(lacked.filter_by_uuids(keys)), lacked.filter_by_uuids(keys - last_writers)
 
     def has_gtid_in_binlog(self, gtid: Gtid) -> bool:
         info, (key, _, number) = self.info, gtid

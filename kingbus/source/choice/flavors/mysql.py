@@ -66,8 +66,11 @@ class MySQLServerGtidSets(ServerGtidSets):
     def select_errant_gtids(self, before: GtidSet, suspects: GtidSet, executed: GtidSet) -> GtidSet:
         return before.intersect(suspects)
 
-    def select_relayed_gtids(self, errant: GtidSet, executed: GtidSet, last: Gtid | None) -> GtidSet:
+    def select_relayed_gtids(self, errant: GtidSet, executed: GtidSet) -> GtidSet:
         return errant
+
+    def plan_gap_for_errant(self, errant: GtidSet, executed: GtidSet) -> tuple[GtidSet, GtidSet]:
+        return errant, GtidSet()
 
     def has_gtid_in_binlog(self, gtid: Gtid) -> bool:
         info = self.info

@@ -139,11 +139,12 @@ class ServerGtidSets(ABC):
         """
 
     @abstractmethod
-    def select_relayed_gtids(self, errant: GtidSet, executed: GtidSet, last: Gtid | None) -> GtidSet:
-        """Return the errant transactions that readers get once they are accepted.
+    def select_relayed_gtids(self, errant: GtidSet, executed: GtidSet) -> GtidSet:
+        """Return the errant transactions that readers are certain to get once they are accepted."""
 
-        `last` is the relay's last transaction, if it is known.
-        """
+    @abstractmethod
+    def plan_gap_for_errant(self, errant: GtidSet, executed: GtidSet) -> tuple[GtidSet, GtidSet]:
+        """Return the gap that stands for errant transactions, and the part of it that no dump may resume after."""
 
     # The following methods select the transactions whose content is compared between the database server and the relay.
 

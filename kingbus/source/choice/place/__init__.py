@@ -6,15 +6,12 @@ transactions are looked for by these in the server's whole log, and the place is
 | module | contains |
 |---|---|
 | `transactions` | the transactions of a batch, as arrays |
-| `batch_writes` | how the events of a batch write to tables |
 | `window` | the relay's last transactions |
 | `matching` | what a server's log has of those, and what else lies among them |
 | `likeness` | a comparison by content at a named place, for logs without commit times |
 | `twins` | the count of the transactions that look like the relay's last one |
 | `tables` | the tables that have other columns at the server |
 | `unread` | the old source's changes that follow a relay which has none to compare |
-| `overtaking` | the server's changes that the relay's transactions have overtaken, also with GTIDs |
-| `copied` | the server's first changes whose rows readers may have already |
 | `verdict` | the place or the refusal, with its advice |
 | `finder` | the leader's tasks that read a server's log |
 """

@@ -214,7 +214,9 @@ async def _read_on(search: _Search, window: Window) -> None:
     is_outdated |= matcher is not None and (matcher.window is not window or not matcher.files)
     if matcher is None or is_outdated or matcher.cursor.position > _POSITION_MAX:
         _log.info("looking for the relay's place", source=access.info.address)
-        matcher = search.matcher = LogMatcher(window, server_id=access.info.server_id, at=search.at)
+        matcher = search.matcher = LogMatcher(
+            window, server_id=access.info.server_id, provider=access.info.provider, at=search.at
+        )
         search.has_passed_obstacle = False
     else:
         search.oldest_file = await _ask_oldest_file(access)
@@ -306,7 +308,7 @@ async def find_last_unread_change(access: ServerAccess, file: FileRow, note: Cal
             splitter = TransactionSplitter(batch.meta.file_start)
         for found in split_batch(splitter, batch):
             for number in reversed(range(len(found))):
-                if not is_harmless(summarize_transaction(found.read_events(number))):
+                if not is_harmless(summarize_transaction(found.read_events(number)), [access.info.provider]):
                     note((int(found.origins[number]), int(found.stamps[number])))
                     break
         return True

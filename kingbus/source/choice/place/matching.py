@@ -13,10 +13,10 @@ from numpy.typing import NDArray
 
 from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.inputs.places import Place
+from kingbus.mysql.providers import Provider
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.source.choice.columns import ColumnDifference
 from kingbus.source.choice.place.likeness import SAMPLES_MAX, Neighbourhood
-from kingbus.source.choice.place.overtaking import OrderCheck
 from kingbus.source.choice.place.tables import TableComparison
 from kingbus.source.choice.place.transactions import MICROSECONDS, Spot, Transactions
 from kingbus.source.choice.place.twins import LastSecond
@@ -24,6 +24,7 @@ from kingbus.source.choice.place.unread import UnreadChanges
 from kingbus.source.choice.place.window import Window
 from kingbus.source.choice.weighing import is_harmless, is_needless
 from kingbus.state.contents import copy_protobuf_message
+from kingbus.statements.additions import Addition
 from kingbus.statements.redefinitions import Redefinition
 from kingbus.statements.summary import TransactionSummary, Weight, summarize_transaction
 
@@ -61,25 +62,24 @@ class Change(NamedTuple):
     text: str
     table: str
     """The first table that it names, or ""."""
-    is_definition: bool
-    is_creation: bool
     redefinitions: tuple[Redefinition, ...]
-    second: int
-    """When it was committed, by its origin's clock."""
+    addition: Addition | None
 
 
 class LogMatcher:
     """Compares a server's log, as it is fed, with the relay's window. `at` is a place that an operator has named."""
 
-    def __init__(self, window: Window, *, server_id: int, at: Place | None = None) -> None:
+    def __init__(self, window: Window, *, server_id: int, provider: Provider | None, at: Place | None = None) -> None:
         self.server_id = server_id
+        self.provider = provider
         self.at = at
         self.files: list[ServerFile] = []
         self.changes: list[Change] = []
         """Those that need a decision."""
         self.needed_bookkeeping: list[Change] = []
         """A provider's DDL, and the later rows of its tables, without which a replica would stop at the next row."""
-        self.order = OrderCheck()
+        self.later_ddl: tuple[Spot, str] | None = None
+        """The first DDL after the first change that the relay may have served. It is sought only after an addition."""
         self.unlisted_from: Spot | None = None
         """Where changes begin that `changes` has no room for."""
         self.named: Spot | None = None
@@ -132,7 +132,7 @@ class LogMatcher:
             self.files[-1].size = self.files[-1].last_end = back.position
             self.changes = [each for each in self.changes if each.start < back]
             self.needed_bookkeeping = [each for each in self.needed_bookkeeping if each.start < back]
-            self.order.forget_from(back)
+            self.later_ddl = self.later_ddl if self.later_ddl and self.later_ddl[0] < back else None
             self.unlisted_from = None
         self._use(window)
 
@@ -188,25 +188,16 @@ class LogMatcher:
             elif not had_shared:
                 # Another server's transaction from before the window says nothing about the relay.
                 is_lacked &= ~own | np.logical_or.accumulate(is_shared)
-        listed = len(self.changes)
         self._list_changes(found, number, is_lacked)
-        self._check_order(found, number, self.changes[listed:], is_served=~is_lacked, is_shared=is_shared)
+        self._note_later_ddl(found, number, ~is_lacked)
         self._count_trailing(found, is_shared)
 
-    def _check_order(
-        self,
-        found: Transactions,
-        file: int,
-        changes: list[Change],
-        *,
-        is_served: NDArray[np.bool_],
-        is_shared: NDArray[np.bool_],
-    ) -> None:
-        if self.named is not None:
-            # Without commit times, only the named place says where the relay's transactions end.
-            is_served = is_shared | (is_served & (found.starts < self.named.position) & (file == self.named.file))
-        numbers = np.searchsorted(found.starts, [each.start.position for each in changes]).tolist()
-        self.order.add(found, file, changes=numbers, is_served=is_served)
+    def _note_later_ddl(self, found: Transactions, file: int, is_served: NDArray[np.bool_]) -> None:
+        if self.later_ddl is None and self.changes and self.changes[0].addition is not None:
+            first = self.changes[0].start
+            for number, text in found.iter_ddl(is_served & ((found.starts > first.position) | (file > first.file))):
+                self.later_ddl = Spot(file, int(found.starts[number])), text
+                break
 
     def _match(self, found: Transactions, file: int) -> NDArray[np.bool_]:
         if not len(self._keys):
@@ -248,18 +239,9 @@ class LogMatcher:
             summary = summarize_transaction(found.read_events(number))
             table = f"{summary.table.schema}.{summary.table.name}" if summary.table else ""
             end, origin = int(found.ends[number]), int(found.origins[number])
-            change = Change(
-                start,
-                end,
-                origin,
-                summary.text,
-                table,
-                summary.is_definition,
-                summary.is_creation,
-                summary.redefinitions,
-                int(found.times[number]) // MICROSECONDS,
-            )
-            if not is_harmless(summary):
+            change = Change(start, end, origin, summary.text, table, summary.redefinitions, summary.addition)
+            # What it has replicated is the old source's, whose provider may be another.
+            if not is_harmless(summary, [self.provider] if origin == self.server_id else list(Provider)):
                 self.changes.append(change)
             elif self._is_needed_bookkeeping(change, summary):
                 self.needed_bookkeeping.append(change)
@@ -309,10 +291,6 @@ class LogMatcher:
     def list_preceding(self) -> list[tuple[Transactions, int]]:
         """List the last transactions of the relay's origins before `at`, the newest first."""
         return [(found, number) for found, numbers in reversed(self._recent) for number in reversed(numbers)]
-
-    def is_written(self, table: str) -> bool:
-        """Return whether the relay's last transactions have rows of this table."""
-        return self._tables.is_written(table)
 
     def list_missing(self) -> list[int]:
         """List the numbers in the window of the transactions that the server should have logged and has not.

@@ -11,22 +11,25 @@ from numpy.typing import NDArray
 
 from kingbus.binlog.arrays import Int64Array
 from kingbus.binlog.checksum import CRC_BYTES
+from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import GTID_UUID_OFFSET, TABLE_ID_BYTES, GtidEvent
-from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import EVENT_HEADER_BYTES
-from kingbus.binlog.mariadb_gtid import split_domain_server_key
+from kingbus.binlog.events import (
+    QUERY_SCHEMA_LENGTH_OFFSET,
+    QUERY_STATUS_LENGTH_OFFSET,
+    QUERY_STATUS_VARS_OFFSET,
+    TABLE_ID_BYTES,
+)
+from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET
 from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.source.choice.columns import LoggedTable, read_logged_tables
-from kingbus.source.choice.place.batch_writes import add_writes, select_ddl
-from kingbus.source.choice.writes import Writes
+from kingbus.statements.statement import QUERY_EVENT_TYPES, parse_query_event
+from kingbus.statements.summary import UNREAD, may_define_objects, summarize_statement
 
 MICROSECONDS: Final = 1_000_000
 _SERVER_ID_OFFSET: Final = 5
-_UUID_BYTES: Final = 16
-_MARIADB_DOMAIN_OFFSET: Final = EVENT_HEADER_BYTES + 8
+_CREATE: Final = b"CREA"
 _EVENTS_MAX: Final = 1000
 _EVENT_BYTES_MAX: Final = 128 << 10
 _UNPACKED_MAX: Final = 200
@@ -58,12 +61,8 @@ class Transactions:
     """Reduces rising numbers of transactions to those that may be the last of them to change some table."""
     read_seconds: Callable[[], Int64Array]
     """Returns the time of each one's second event, which a replica logs again even without commit times."""
-    read_ddl: Callable[[Int64Array], Writes]
-    """Like `read_writes`, but it may skip all that is no DDL."""
-    read_writes: Callable[[Int64Array], Writes]
-    """Returns what the transactions with these rising numbers write together."""
-    is_among: Callable[[GtidSet], NDArray[np.bool_]]
-    """Returns for each one whether the set has its GTID."""
+    list_possible_ddl: Callable[[], list[int]]
+    """Returns the rising numbers of those that may have DDL, without parsing a statement."""
     server_version: str
     held_bytes: int
 
@@ -72,6 +71,12 @@ class Transactions:
 
     def read_tables(self, number: int) -> dict[str, LoggedTable]:
         return read_logged_tables(self.read_events(number), self.server_version)
+
+    def iter_ddl(self, is_wanted: NDArray[np.bool_]) -> Iterator[tuple[int, str]]:
+        """Yield the number and the name of each wanted transaction that `may_define_objects`."""
+        for number in self.list_possible_ddl():
+            if is_wanted[number] and (text := _name_ddl(self.read_events(number))):
+                yield number, text
 
     @property
     def keys(self) -> Int64Array:
@@ -87,7 +92,6 @@ class TransactionSplitter:
         self._version = start.server_version
         self._open: Transactions | None = None
         self._open_events: list[bytes] = []
-        self._open_writes = Writes()
 
     def add(self, batch: DecodedEventBatch, packets: int) -> Iterator[Transactions]:
         """Yield the transactions that end in the first `packets` of the batch."""
@@ -102,14 +106,13 @@ class TransactionSplitter:
             if is_open and not len(firsts):
                 self._open = begun
                 return
-            events, writes = self._open_events, self._open_writes
+            events = self._open_events
             yield replace(
                 begun,
                 ends=ends[:1],
                 read_events=lambda _: iter(events),
                 select_last_of_tables=lambda numbers: numbers.tolist(),
-                read_ddl=lambda _: writes,
-                read_writes=lambda _: writes,
+                list_possible_ddl=lambda: [0],
                 held_bytes=sum(map(len, events)),
             )
         whole = max(0, len(firsts) - is_open)
@@ -118,12 +121,9 @@ class TransactionSplitter:
             yield self._describe(batch, bounds[: whole + 1], starts[:whole], ends[1 : whole + 1])
         if whole < len(firsts):
             self._open, self._open_events = self._describe(batch, bounds[whole:], starts[whole:], ends[-1:]), []
-            self._open_writes = Writes()
             self._keep_events(batch, int(firsts[-1]), packets)
 
     def _keep_events(self, batch: DecodedEventBatch, first: int, stop: int) -> None:
-        if self._open_writes.is_complete:
-            add_writes(self._open_writes, batch, np.arange(first, stop), self._crc_bytes)
         kept = self._open_events
         room = _EVENT_BYTES_MAX - sum(map(len, kept))
         for event in islice(self._iter_events(batch, first, stop), _EVENTS_MAX - len(kept)):
@@ -156,46 +156,38 @@ class TransactionSplitter:
             read_events=lambda number: self._iter_events(batch, int(bounds[number]), int(bounds[number + 1])),
             select_last_of_tables=partial(_select_last_of_tables, batch, bounds),
             read_seconds=partial(_read_seconds, batch, bounds),
-            read_ddl=partial(self._read_writes, batch, bounds, is_only_ddl=True),
-            read_writes=partial(self._read_writes, batch, bounds),
-            is_among=partial(self._is_among, batch, firsts),
+            list_possible_ddl=partial(_list_possible_ddl, batch, bounds),
             server_version=self._version,
             held_bytes=len(batch.packets),
         )
 
-    def _read_writes(
-        self, batch: DecodedEventBatch, bounds: Int64Array, numbers: Int64Array, *, is_only_ddl: bool = False
-    ) -> Writes:
-        counts = bounds[numbers + 1] - bounds[numbers]
-        packets = np.repeat(bounds[numbers + 1] - np.cumsum(counts), counts) + np.arange(counts.sum())
-        if is_only_ddl:
-            packets = select_ddl(batch, packets, np.repeat(numbers, counts))
-        return add_writes(Writes(), batch, packets, self._crc_bytes)
 
-    def _is_among(self, batch: DecodedEventBatch, firsts: Int64Array, gtids: GtidSet) -> NDArray[np.bool_]:
-        types, at = batch.event_types[firsts], batch.packet_offsets[firsts] + PACKET_EVENT_OFFSET + GTID_UUID_OFFSET
-        data, numbers = np.frombuffer(batch.packets, np.uint8), batch.read_integers_at(at + _UUID_BYTES, 7)
-        uuids = data.take(at[:, None] + np.arange(_UUID_BYTES), mode="clip")
-        is_left, found = types == EventType.GTID, np.zeros(len(firsts), np.bool_)
-        while is_left.any():
-            uuid = uuids[is_left.argmax()]
-            is_same = is_left & (uuids == uuid).all(axis=1)
-            runs = [(first - 1, last) for key, tag, first, last in gtids.runs() if key == uuid.tobytes() and not tag]
-            found[is_same] = np.searchsorted(np.array(runs, np.int64).ravel(), numbers[is_same]) % 2 == 1
-            is_left &= ~is_same
-        for number in np.flatnonzero(types == EventType.GTID_TAGGED).tolist():
-            event = GtidEvent.decode(batch.event(int(firsts[number])), crc_bytes=self._crc_bytes)
-            found[number] = gtids.contains_gtid(event.uuid, event.tag, event.number)
-        if (is_mariadb := types == EventType.GTID_MARIADB).any():
-            events = at - GTID_UUID_OFFSET
-            servers = batch.read_integers_at(events + _SERVER_ID_OFFSET, 4)
-            sequences = batch.read_integers_at(events + EVENT_HEADER_BYTES, 7)
-            domains = batch.read_integers_at(events + _MARIADB_DOMAIN_OFFSET, 4)
-            for key, _, first, last in gtids.runs():
-                domain, server = split_domain_server_key(key)
-                is_same = is_mariadb & (domains == domain) & (servers == server)
-                found |= is_same & (first <= sequences) & (sequences <= last)
-        return found
+def _list_possible_ddl(batch: DecodedEventBatch, bounds: Int64Array) -> list[int]:
+    """DDL has neither a table map nor an XID, except a CREATE TABLE ... SELECT that is logged with its rows."""
+    packets = np.arange(bounds[0], bounds[-1])
+    packets = packets[batch.event_start_mask[packets]]
+    types, owners = batch.event_types[packets], np.searchsorted(bounds, packets, side="right") - 1
+    has_rows = np.isin(owners, owners[types == EventType.TABLE_MAP])
+    is_dml = has_rows | np.isin(owners, owners[types == EventType.XID])
+    is_found = np.isin(types, list(QUERY_EVENT_TYPES)) & ~is_dml | (types == EventType.QUERY_COMPRESSED) & has_rows
+    queries = np.flatnonzero((types == EventType.QUERY) & is_dml)
+    events = batch.packet_offsets[packets[queries]] + PACKET_EVENT_OFFSET
+    skipped = batch.read_integers_at(events + QUERY_STATUS_LENGTH_OFFSET, 2)
+    skipped += batch.read_integers_at(events + QUERY_SCHEMA_LENGTH_OFFSET, 1)
+    heads = batch.read_integers_at(events + QUERY_STATUS_VARS_OFFSET + skipped + 1, len(_CREATE))
+    is_found[queries] = heads == int.from_bytes(_CREATE, "little")
+    numbers: list[int] = np.unique(owners[is_found]).tolist()
+    return numbers
+
+
+def _name_ddl(events: Iterator[bytes]) -> str:
+    try:
+        for event in events:
+            if event[EVENT_TYPE_OFFSET] in QUERY_EVENT_TYPES and may_define_objects(found := parse_query_event(event)):
+                return summarize_statement(found).text
+    except MalformedEventError, IndexError:
+        return UNREAD.text
+    return ""
 
 
 def _read_seconds(batch: DecodedEventBatch, bounds: Int64Array) -> Int64Array:

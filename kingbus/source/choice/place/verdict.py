@@ -3,7 +3,7 @@
 A refusal's advice is a complete command. This module does no I/O.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Final
@@ -11,20 +11,22 @@ from typing import Final
 from kingbus.binlog.errors import GtidModeOffError, GtidModeOnError, SourceErrorPacket, SourceStreamError
 from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.inputs.places import Place
+from kingbus.mysql.providers import Provider
 from kingbus.pb.command_pb2 import SourceRange
 from kingbus.source.choice.columns import name_tables_with_differences, select_unexplained
-from kingbus.source.choice.place.copied import find_copied
 from kingbus.source.choice.place.likeness import PlaceFit, compare_ends, take_samples
 from kingbus.source.choice.place.matching import CHANGES_MAX, Change, LogMatcher
 from kingbus.source.choice.place.transactions import Spot
 from kingbus.source.choice.place.twins import Twins
 from kingbus.source.choice.place.unread import UnreadChanges
 from kingbus.source.choice.weighing import (
-    Overtaken,
-    advise_on_earlier_changes,
+    advise_gap,
+    advise_on_additions,
     advise_on_missing_statement,
     advise_on_other_columns,
-    advise_on_overtaken_changes,
+    advise_without_gap,
+    are_at_end,
+    describe_later_ddl,
     is_harmless,
 )
 from kingbus.source.damage import UNREADABLE_EVENT_ERRORS
@@ -82,6 +84,8 @@ class ServerFacts:
     address: str
     is_at_source_address: bool = True
     is_managed: bool = False
+    old_providers: Collection[Provider | None] = ()
+    """Those that may have run the old source."""
     may_replicate: bool = False
     """Whether it may still get transactions from another server."""
     oldest_file: str = ""
@@ -452,55 +456,35 @@ class _Judge:
     def _refuse_holes(self, text: str, end: Spot) -> PlaceVerdict:
         return _refuse(
             f"{text}. It may have left them out of its log",
-            "If it filters them on purpose, or they changed no row, go on, and readers keep them: "
-            f"`{self._command(at=self._name(end), accepts_loss=True)}`. Otherwise its data differs from the readers': "
-            f"{self._advise_gap()}",
+            f"Go on with a gap: {self._advise_gap()}. Only if it filters them on purpose, or they changed no row, go "
+            f"on, and readers keep them: `{self._command(at=self._name(end), accepts_loss=True)}`",
         )
 
     def _refuse_changes(
-        self, changes: Sequence[Change], first: Sequence[Place], end: Spot, *, is_listed: bool
+        self, changes: Sequence[Change], first: list[Place], end: Spot, *, is_listed: bool
     ) -> PlaceVerdict:
         named = self._list(changes) if is_listed else f"more than {CHANGES_MAX:,}, first {self._list(changes[:1])}"
         if tables := self._name_reshaped_tables():
             named += f". It has other columns than the old source in {tables}"
-        copied, doubt, is_copy = find_copied(self._found, changes)
-        rest = changes[copied:]
-        overtaken = self._found.order.find_overtaken(since=rest[0].start) if rest else Overtaken()
-        overtaken = overtaken.with_moved_values(
-            self._found.reshaped, [it for each in rest for it in each.redefinitions]
-        )
+        relay = f"`{self._command(errant_from=first[0])}`" if first else ""
         leave_out = f"`{self._command(errant_from=self._name(end))}`"
-        named += "".join(f". {each}" for each in (doubt, overtaken.describe()) if each)
-        if overtaken:
-            relay = f"`{self._command(errant_from=self._name(rest[0].start))}`"
-            is_kept = first and rest[0].start.file >= self._oldest
-            advice = advise_on_overtaken_changes(
-                gap=self._list_gap_commands(end), relay=relay if is_kept else "", leave_out=leave_out
-            )
-        elif first:
-            relay = f"`{self._command(errant_from=first[0])}`"
-            if 0 < copied < len(changes) and changes[copied].start.file >= self._oldest:
-                later = self._name(changes[copied].start)
-                leave_out = f"`{self._command(errant_from=later)}`, which relays only the changes from {later} on"
-            advice = advise_on_earlier_changes(
-                relay=relay, leave_out=leave_out, is_copy=copied > 0, is_unknown=bool(doubt)
-            )
-            advice += ". Naming a later change leaves out those before it"
-            if "mariadb" in self._files[end.file].start.server_version.lower():
-                advice += f". {_STRICT_MODE_ADVICE}"
-        elif is_copy:
-            advice = (
-                f"If readers already have these rows, as after a copy, leave them out: {leave_out}. They are too many "
-                f"to relay, or purged, so otherwise go on with a gap: {self._advise_gap()}"
-            )
+        additions = [each.addition for each in changes if each.addition is not None]
+        unexplained, later = self._name_reshaped_tables(unless_changed_by=changes), self._found.later_ddl
+        is_proven = first == [self._name(changes[0].start)] and len(additions) == len(changes) and not unexplained
+        if is_proven and later is not None and later[0] < end:
+            named, is_proven = f"{named}. {describe_later_ddl(escape_and_truncate(later[1], 100))}", False
+        if is_proven and are_at_end(additions, self._found.reshaped):
+            advice = advise_on_additions(relay=relay, leave_out=leave_out)
         else:
-            advice = (
-                f"They are too many to relay, or purged. Go on with a gap: {self._advise_gap()}. If readers already "
-                f"have these rows, or must not get them, leave them out: {leave_out}"
-            )
-        if tables := self._name_reshaped_tables(unless_changed_by=changes):
-            lead = f"No statement in its log explains the columns of {tables}. So before you go on"
-            advice = f"{advise_on_other_columns(lead)}. {advice}"
+            gap = advise_gap(self._list_gap_commands(end))
+            advice = f"{gap}. {advise_without_gap(relay=relay, leave_out=leave_out)}"
+        if first and len(changes) > 1:
+            advice += ". Naming a later change leaves out those before it"
+        if first and "mariadb" in self._files[end.file].start.server_version.lower():
+            advice += f". {_STRICT_MODE_ADVICE}"
+        if unexplained:
+            lead = f"No statement in its log explains the columns of {unexplained}. So before you go on without a gap"
+            advice += f". {advise_on_other_columns(lead)}"
         elif self._found.reshaped:
             advice += f". {advise_on_other_columns('Before you leave out the statement that changed these columns')}"
         return _refuse(
@@ -514,7 +498,8 @@ class _Judge:
             f"the relay's place at {self._address} is {self._name(end)}, but that server has other columns in "
             f"{tables}. The statement that changed these columns was not logged there, or has been purged, so readers "
             "cannot get it",
-            advise_on_missing_statement(f"`{self._command(errant_from=self._name(end))}`"),
+            f"{advise_gap(self._list_gap_commands(end))}. Or keep the readers as follows. "
+            + advise_on_missing_statement(f"`{self._command(errant_from=self._name(end))}`"),
         )
 
     def _refuse_unreadable(self) -> PlaceVerdict:
@@ -598,7 +583,7 @@ class _Judge:
         return summarize_transaction(part.read_events(at))
 
     def _matters(self, number: int) -> bool:
-        return not is_harmless(self._summarize(number))
+        return not is_harmless(self._summarize(number), self._server.old_providers)
 
     def _may_be_idle(self, number: int) -> bool:
         return self._summarize(number).is_dml_statement

@@ -1,13 +1,14 @@
 """Checks whether a server has errant transactions that need a decision, or has purged any that the relay lacks."""
 
 from dataclasses import replace
+from typing import NamedTuple
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.gtid_texts import split_into_arguments
 from kingbus.problems import Effect
 from kingbus.source.choice.columns import name_tables_with_differences, select_unexplained
 from kingbus.source.choice.differences import find_possibly_errant_gtids
-from kingbus.source.choice.own_transactions import OwnTransactions
+from kingbus.source.choice.own_transactions import LaterDdl, OwnTransactions
 from kingbus.source.choice.rules.anonymous import describe_anonymous_changes
 from kingbus.source.choice.rules.case import CandidateSourceServer, SourceRuleExplanation
 from kingbus.source.choice.rules.continuity import check_comparison_refused, check_history_comparison_pending
@@ -15,83 +16,31 @@ from kingbus.source.choice.rules.remedies import (
     READ_OLD_SERVER_ADVICE,
     advise_accepting_errant,
     advise_failover,
+    advise_gap_for,
     list_consents,
     seed_command,
 )
 from kingbus.source.choice.weighing import (
-    Overtaken,
-    advise_on_earlier_changes,
+    advise_on_additions,
     advise_on_other_columns,
-    advise_on_overtaken_changes,
+    advise_without_gap,
+    are_at_end,
+    describe_later_ddl,
 )
 from kingbus.state.choice import select_gtids_written_by
-from kingbus.texts import quote_shell_word
+from kingbus.texts import escape_and_truncate, quote_shell_word
 
 
-def _select_relayed(case: CandidateSourceServer, errant: GtidSet) -> GtidSet:
-    return case.sets.select_relayed_gtids(errant, case.known.executed, case.proof.matching_gtid)
+class _Errant(NamedTuple):
+    """A server's errant transactions, and the ways on that make no gap."""
 
-
-def _find_overtaken(case: CandidateSourceServer) -> Overtaken:
-    own = case.known.own_transactions
-    return own.overtaken.with_moved_values(case.other_columns, own.redefinitions)
-
-
-def _describe_effect(errant: GtidSet, relayed: GtidSet) -> str:
-    """Complete the sentence "Replicas would ..."."""
-    if not relayed:
-        return "never get them"
-    return "apply them too late" if relayed == errant else f"apply {relayed} too late, never get the others"
-
-
-def _list_gap_commands(case: CandidateSourceServer, errant: GtidSet) -> str:
-    """List the commands that go on at the server, with a gap in place of all its transactions that need a decision."""
-    errant = errant.union(case.known.newly_accepted_gtids)
-    relayed = _select_relayed(case, errant)
-    accept = f"`kingbus source accept-gap {split_into_arguments(relayed)}`"
-    # A gap cannot stand for those that MariaDB would not send anyway.
-    undecided = replace(case.known, newly_accepted_gtids=errant.subtract(relayed), left_out_gtids=GtidSet())
-    consents = list_consents(undecided, case.context, unproven=bool(case.other_columns))
-    if not case.is_at_address:
-        return f"`kingbus source stop`, {accept}, {advise_failover(case, consents)}"
-    if consents:
-        return f"{accept}, {advise_failover(case, consents)}"
-    return accept if case.known.config.started else f"{accept}, `kingbus source start`"
-
-
-def _advise_on_earlier_changes(case: CandidateSourceServer, errant: GtidSet, *, is_copy: bool) -> str:
-    own, columns = case.known.own_transactions, case.other_columns
-    # An unread transaction may be the statement, and then the comparison passes.
-    unexplained = select_unexplained(columns, own.redefinitions) if own.has_read(errant) else {}
-    relay = advise_accepting_errant(case, errant, is_unproven=bool(unexplained))
-    leave_out = advise_accepting_errant(case, errant, leaves_out=True, is_unproven=bool(columns))
-    if _find_overtaken(case) and not is_copy:
-        advice = advise_on_overtaken_changes(gap=_list_gap_commands(case, errant), relay=relay, leave_out=leave_out)
-    else:
-        advice = advise_on_earlier_changes(relay=relay, leave_out=leave_out, is_copy=is_copy)
-    if unexplained:
-        lead = "No statement among them explains these columns. So before you go on"
-        return f"{advise_on_other_columns(lead)}. {advice}"
-    return f"{advice}. {advise_on_other_columns('Before you leave them out')}" if columns else advice
-
-
-def _advise_on_mariadb_changes(case: CandidateSourceServer, errant: GtidSet) -> str:
-    """Advise on errant transactions of which the domain decides whether readers get them."""
-    own, columns, is_all_relayed = (
-        case.known.own_transactions,
-        case.other_columns,
-        _select_relayed(case, errant) == errant,
-    )
-    if is_all_relayed:
-        columns = select_unexplained(columns, own.redefinitions) if own.has_read(errant) else {}
-    accept = advise_accepting_errant(case, errant, is_unproven=bool(columns))
-    if _find_overtaken(case):
-        advice = advise_on_overtaken_changes(gap=_list_gap_commands(case, errant), relay=accept, leave_out="")
-    elif is_all_relayed:
-        advice = f"If they do no harm, or readers need them, like a new column: {accept}"
-    else:
-        advice = f"If they do no harm: {accept}. If they changed your tables, readers need a new snapshot"
-    return f"{advice}. {advise_on_other_columns('Before you go on')}" if columns else advice
+    gtids: GtidSet
+    text: str
+    advice: str
+    is_proven: bool = False
+    """Whether readers are known to get the right rows if they are relayed."""
+    lead: str = ""
+    """What to do before any of the commands."""
 
 
 def _advise_other_server(case: CandidateSourceServer) -> tuple[str, Effect]:
@@ -111,20 +60,17 @@ def check_purged_gtid_gap(case: CandidateSourceServer) -> SourceRuleExplanation 
         return None
     had = case.known.executed if case.has_sets else case.required_gtids
     text, named = case.sets.describe_purged_gtid_gap(missing, had, case.known.position)
-    accept_gap = f"`kingbus source accept-gap {split_into_arguments(named)}`"
     if is_own:
         return _refuse_purged(
             case,
             f"the source has purged transactions {text}. {case.address} wrote them itself. It is unknown what they "
             "changed, and whether it was the primary by then",
-            "If applications may have written them, pull from a source that still has them, or accept a gap at which "
-            f"every reader stops: {accept_gap}. If it wrote them before it took over, like a provider's heartbeats, "
-            "let all readers go on without them",
+            "If another server still has them, pull from that one. ",
         )
     return SourceRuleExplanation(
         f"the source has purged transactions {text}",
         "Pull from a source that still has them, or accept that they are lost to every replica "
-        f"that lacks them: {accept_gap}",
+        f"that lacks them: `kingbus source accept-gap {split_into_arguments(named)}`",
     )
 
 
@@ -133,28 +79,32 @@ def _check_purged_errant_transactions(case: CandidateSourceServer) -> SourceRule
     if case.known.newly_accepted_gtids.contains(purged):
         return None
     other, effect = _advise_other_server(case)
-    refusal = _refuse_purged(
-        case,
+    text = (
         f"{case.address} has errant transactions, which did not come from the source: {purged}. It wrote them as a "
-        "replica and has purged them, so it is unknown what they changed",
-        f"{other}If they were only a provider's heartbeats or the like, let all readers go on without them",
+        "replica and has purged them, so it is unknown what they changed"
     )
-    advice = f"{refusal.advice}. If they changed rows of your tables, readers need a new snapshot"
-    return refusal._replace(advice=advice, effect=effect)
+    return _refuse_purged(case, text, other)._replace(effect=effect)
 
 
-def _refuse_purged(case: CandidateSourceServer, text: str, offer: str) -> SourceRuleExplanation:
+def _refuse_purged(case: CandidateSourceServer, text: str, lead: str) -> SourceRuleExplanation:
     """Refuse a server for its own purged transactions, and name what would be refused next once they are accepted."""
     purged = case.purged_missing_gtids
     supposed = CandidateSourceServer(case.known.with_accepted(purged), case.report, case.info, case.context)
-    if further := check_errant_transactions(supposed) or check_comparison_refused(supposed):
-        steps = further.advice.removeprefix(_advise_other_server(case)[0])
-        found = SourceRuleExplanation(
-            f"{text}. Also, {further.text}", f"{offer}, as follows. {steps}", errant=further.errant
-        )
+    offer = (
+        "Only if you know that the purged ones changed none of your tables, like a provider's heartbeats, let all "
+        "readers go on without them"
+    )
+    errant = _find_copy(supposed) or _find_errant(supposed)
+    if further := errant or check_comparison_refused(supposed):
+        text, offer = f"{text}. Also, {further.text}", f"{offer}, as follows. {further.advice}"
     else:
-        found = SourceRuleExplanation(text, f"{offer}: {advise_accepting_errant(case, purged)}")
-    return found._replace(compares_without=purged) if check_history_comparison_pending(supposed) else found
+        offer += f": {advise_accepting_errant(case, purged)}"
+    return SourceRuleExplanation(
+        text,
+        f"{lead}{advise_gap_for(supposed, errant.gtids if errant else GtidSet())}. {offer}",
+        errant=errant.gtids if errant else None,
+        compares_without=purged if check_history_comparison_pending(supposed) else None,
+    )
 
 
 def _check_left_out_transactions(case: CandidateSourceServer) -> SourceRuleExplanation | None:
@@ -174,46 +124,32 @@ def _check_left_out_transactions(case: CandidateSourceServer) -> SourceRuleExpla
     return None
 
 
-def _check_copied_transactions(case: CandidateSourceServer) -> SourceRuleExplanation | None:
+def _find_copy(case: CandidateSourceServer) -> _Errant | None:
     copy, own = case.proof.copy, case.known.own_transactions
-    if copy is None or own.harmless.contains(copy.own):
+    if copy is None or own.harmless.contains(copy):
         return None
     text = (
         f"{case.address} has errant transactions, and none of the relay's in its binary log, as if a copy tool had "
-        f"filled it: {copy.own}{own.describe(copy.own)}. "
+        f"filled it: {copy}{own.describe(copy)}. It is unknown which of them applications have written since it took "
+        "over"
     )
-    if copy.is_end_known:
-        text += "The last of them has the rows of the relay's last change"
-    else:
-        text += "It is unknown which of them applications have written since it took over"
-    if not case.sets.can_leave_out_transactions:
-        advice = (
-            "MariaDB cannot leave them out, so readers may get copied rows a second time. Stop the readers, and go on: "
-            f"{advise_accepting_errant(case, copy.own)}. Then give each reader a new snapshot"
-        )
-    elif copy.is_end_known:
-        advice = _advise_on_earlier_changes(case, copy.own, is_copy=True)
-    else:
+    advice = f"Only if no tool has copied rows there, relay them: {advise_accepting_errant(case, copy)}"
+    if case.sets.can_leave_out_transactions:
         # A command with the whole set would take the applications' first writes from all readers.
-        relay = advise_accepting_errant(case, copy.own)
         given = list_consents(case.known, case.context)
-        has_set = bool(case.known.left_out_gtids)
         more = [f"{each},SET" if each.startswith("--leave-out") else each for each in given]
-        leave_out = advise_failover(case, more if has_set else ["--leave-out SET", *given])
+        leave_out = advise_failover(case, more if case.known.left_out_gtids else ["--leave-out SET", *given])
         advice = (
-            "In the next command, SET is what `SELECT @@gtid_executed` showed at that server at the end of the copy, "
-            "or all of these if no application has written there. If nobody noted it, find the tool's last "
-            "transaction in that server's binary log with mysqlbinlog. Leave a copy out only if the relay has read the "
-            f"old server to its end, or readers lack the rest. {READ_OLD_SERVER_ADVICE}. "
-        ) + advise_on_earlier_changes(relay=relay, leave_out=leave_out, is_copy=True)
-    return SourceRuleExplanation(text, advice, effect=Effect.CHANGES_ROLE, errant=copy.own)
+            f"Only if the relay has read the old server to its end, leave a copy out: {leave_out}. SET is what "
+            "`SELECT @@gtid_executed` showed at that server at the end of the copy, or all of these if no application "
+            "has written there. If nobody noted it, find the tool's last transaction in that server's binary log with "
+            f"mysqlbinlog. {READ_OLD_SERVER_ADVICE}. {advice}"
+        )
+    return _Errant(copy, text, advice)
 
 
-def check_errant_transactions(case: CandidateSourceServer) -> SourceRuleExplanation | None:
-    for check in (_check_left_out_transactions, _check_purged_errant_transactions, _check_copied_transactions):
-        if found := check(case):
-            return found
-    is_copy = not case.info.gtid_executed.overlaps(case.known.executed)
+def _find_errant(case: CandidateSourceServer) -> _Errant | None:
+    own, columns = case.known.own_transactions, case.other_columns
     errant = case.proof.errant.subtract(case.known.own_transactions.harmless)
     if case.context.is_failover and not case.appears_promoted and not case.shares_gtids_with_source:
         # The failover target has not been promoted yet, so any transaction that it wrote itself and that the relay
@@ -221,20 +157,49 @@ def check_errant_transactions(case: CandidateSourceServer) -> SourceRuleExplanat
         errant = errant.union(select_gtids_written_by(case.uuid, find_possibly_errant_gtids(case.known, case.info)))
     if not errant:
         return None
+    unsent = errant.subtract(case.sets.select_relayed_gtids(errant, case.known.executed))
+    effect = f"may never get {'them' if unsent == errant else unsent}" if unsent else "would apply them too late"
     text = (
-        f"{case.address} has errant transactions, which did not come from the source: {errant}"
-        f"{case.known.own_transactions.describe(errant)}. "
-        f"Replicas would {_describe_effect(errant, _select_relayed(case, errant))}, and might differ from it"
+        f"{case.address} has errant transactions, which did not come from the source: {errant}{own.describe(errant)}. "
+        f"Replicas {effect}, and might differ from it"
     )
-    if case.other_columns:
-        text += f". It has other columns in {name_tables_with_differences(case.other_columns)}"
-    if unsendable := describe_anonymous_changes(case):
-        text += f". It also {unsendable}"
-    if not is_copy and (overtaken := _find_overtaken(case).describe()):
-        text += f". {overtaken}"
+    if columns:
+        text += f". It has other columns in {name_tables_with_differences(columns)}"
+    if anonymous := describe_anonymous_changes(case):
+        text += f". It also {anonymous}"
+    # An unread transaction may be the statement, and then the comparison passes.
+    unexplained = columns if unsent else select_unexplained(columns, own.redefinitions) if own.has_read(errant) else {}
+    relay, leave_out = advise_accepting_errant(case, errant, is_unproven=bool(unexplained)), ""
     if case.sets.can_leave_out_transactions:
-        advice = _advise_on_earlier_changes(case, errant, is_copy=is_copy)
+        leave_out = advise_accepting_errant(case, errant, leaves_out=True, is_unproven=bool(columns))
+    may_be_proven = not (unsent or anonymous or unexplained) and are_at_end(own.additions, case.proof.other_columns)
+    later = own.later_ddl if may_be_proven and own.only_add(errant) else None
+    is_open = may_be_proven and not own.has_read(errant) and all(own.adding.contains_gtid(*it) for it in own.changes)
+    if later is not None and later.text:
+        text += f". {describe_later_ddl(escape_and_truncate(later.text, 200))}"
+    elif later is not None and later.unread_from:
+        text += f". The relay is looking for later DDL in its binary log, and has read up to {later.unread_from}"
+        is_open = True
+    lead = "They may need no gap, so first wait for the relay's next attempt, or repeat the command. " * is_open
+    is_proven = later == LaterDdl()
+    if unsent:
+        advice = f"Only if readers can do without them, like an account: {relay}"
     else:
-        advice = _advise_on_mariadb_changes(case, errant)
-    other, effect = _advise_other_server(case)
-    return SourceRuleExplanation(text, other + advice, effect=effect, errant=errant)
+        advice = (advise_on_additions if is_proven else advise_without_gap)(relay=relay, leave_out=leave_out)
+    if unexplained:
+        missing = "Readers get no statement that explains these columns. So before you go on without a gap"
+        advice += f". {advise_on_other_columns(missing)}"
+    elif columns and leave_out:
+        advice += f". {advise_on_other_columns('Before you leave them out')}"
+    return _Errant(errant, text, advice, is_proven, lead)
+
+
+def check_errant_transactions(case: CandidateSourceServer) -> SourceRuleExplanation | None:
+    if refusal := _check_left_out_transactions(case) or _check_purged_errant_transactions(case):
+        return refusal
+    copy = _find_copy(case)
+    if (found := copy or _find_errant(case)) is None:
+        return None
+    other, effect = ("", Effect.CHANGES_ROLE) if copy else _advise_other_server(case)
+    advice = found.advice if found.is_proven else f"{advise_gap_for(case, found.gtids)}. {found.advice}"
+    return SourceRuleExplanation(found.text, other + found.lead + advice, effect=effect, errant=found.gtids)

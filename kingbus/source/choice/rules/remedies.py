@@ -1,13 +1,16 @@
 """Writes the commands that several rules advise."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.gtid_texts import split_into_arguments
 from kingbus.problems import Effect
 from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.source.choice.inputs import RelaySourceState, SourceDecisionContext
 from kingbus.source.choice.rules.case import CandidateSourceServer
+from kingbus.source.choice.weighing import advise_gap
 from kingbus.texts import format_instance_seed_command, format_promotion_command
 
 READ_OLD_SERVER_ADVICE: Final = (
@@ -51,6 +54,18 @@ def advise_failover(case: CandidateSourceServer, consents: Sequence[str]) -> str
         return f"`{' '.join([case.failover_command, *consents])}`"
     promote = " ".join([format_promotion_command(case.address), *consents])
     return f"`{promote}`. Without --as, only the relay switches to it"
+
+
+def advise_gap_for(case: CandidateSourceServer, gtids: GtidSet) -> str:
+    """Advise the commands that go on at the server, with a gap in place of `gtids` and of what the request accepts."""
+    known = case.known
+    gtids = gtids.union(known.newly_accepted_gtids).subtract(known.anonymous_part.gtids)
+    accept = f"`kingbus source accept-gap {split_into_arguments(gtids)}`"
+    consents = list_consents(replace(known, newly_accepted_gtids=GtidSet(), left_out_gtids=GtidSet()), case.context)
+    if not case.is_at_address:
+        commands = f"`kingbus source stop`, {accept}, {advise_failover(case, consents)}"
+        return advise_gap(f"once the old source takes no writes and the relay has read it to its end, {commands}")
+    return advise_gap(accept if known.config.started else f"{accept}, `kingbus source start`")
 
 
 def advise_accepting_errant(

@@ -1,0 +1,64 @@
+"""Looks for the old source's DDL that follows a new server's first change in that server's log, with GTIDs."""
+
+import contextlib
+from typing import Final
+
+import numpy as np
+import trio
+
+from kingbus.binlog.gtid import GtidSet
+from kingbus.binlog.ingest import IngestedBatch
+from kingbus.errors import KingbusError
+from kingbus.pb.command_pb2 import FileStart
+from kingbus.source.choice.content import ComparableTransactionPrefix
+from kingbus.source.choice.flavors.server_sets import Gtid
+from kingbus.source.choice.own_transactions import LaterDdl, LogPlace
+from kingbus.source.choice.place.finder import ServerAccess, build_resume_point, read_log, split_batch
+from kingbus.source.choice.place.transactions import TransactionSplitter
+
+SECONDS_MAX: Final = 20.0
+_STATEMENTS_MAX: Final = 10_000
+
+
+class LaterDdlReader:
+    """Reads one server's log from `first` to its end. Each read has a time limit, and the next goes on from there."""
+
+    def __init__(self, first: LogPlace) -> None:
+        self.first = self._next = first
+        self._lock = trio.Lock()
+        self._found: dict[Gtid, str] = {}
+
+    async def read(self, access: ServerAccess, served: GtidSet, *, seconds: float) -> LaterDdl:
+        """Return the first DDL among the transactions `served`, or how far the log has been read."""
+        is_done = False
+        with trio.move_on_after(min(seconds, SECONDS_MAX)), contextlib.suppress(KingbusError):
+            async with self._lock:
+                if not self._find(served):
+                    await self._read_on(access, served)
+                is_done = len(self._found) < _STATEMENTS_MAX
+        text = self._find(served)
+        return LaterDdl(text, "" if text or is_done else f"{self._next.file}:{self._next.position}")
+
+    def _find(self, served: GtidSet) -> str:
+        return next((text for gtid, text in self._found.items() if served.contains_gtid(*gtid)), "")
+
+    async def _read_on(self, access: ServerAccess, served: GtidSet) -> None:
+        splitter = TransactionSplitter(FileStart(checksum_algorithm=self._next.checksum_algorithm))
+
+        def take(batch: IngestedBatch) -> bool:
+            nonlocal splitter
+            meta, place = batch.meta, self._next
+            if meta.HasField("file_start"):
+                start = meta.file_start
+                splitter = TransactionSplitter(start)
+                place = LogPlace(meta.file_name, meta.start_position, start.created, start.checksum_algorithm)
+            for part in split_batch(splitter, batch):
+                for number, text in part.iter_ddl(np.ones(len(part), np.bool_)):
+                    gtid = ComparableTransactionPrefix(event=next(part.read_events(number))).gtid
+                    self._found[gtid] = text
+                    if served.contains_gtid(*gtid):
+                        return False
+            self._next = place._replace(position=meta.visible_position) if meta.visible_packets else place
+            return len(self._found) < _STATEMENTS_MAX
+
+        await read_log(access, build_resume_point(self._next.file, self._next.position, self._next.created), take)
