@@ -82,21 +82,16 @@ def test_sixty_seeds_have_the_traits_that_are_hard_only_together(wanted: Event, 
 
 
 @pytest.mark.parametrize("mode", ["OFF", "ON"])
-def test_a_switch_or_a_copy_may_end_in_a_gap_only_if_no_command_can_give_readers_the_right_rows(mode: str) -> None:
+def test_a_switch_may_not_end_in_a_gap_for_bookkeeping_or_a_last_column(mode: str) -> None:
     def is_lossy(kind: Kind, *traits: Trait) -> bool:
         return Event(kind, frozenset(traits), Settings(MYSQL_80, mode)).is_lossy
 
     assert {each for each in Trait if is_lossy(Kind.SWITCH, each)} == {
-        Trait.BACKFILL,
-        Trait.TRUNCATE,
-        Trait.SWAP,
-        Trait.BOTH_ADD,
-        Trait.COUNTED,
-        Trait.DEFAULTS,
-        Trait.CASCADE,
+        *(Trait.BACKFILL, Trait.TRUNCATE, Trait.SWAP, Trait.BOTH_ADD, Trait.COUNTED, Trait.DEFAULTS, Trait.CASCADE),
+        *(Trait.LIKE, Trait.EARLY_ROW, Trait.OWN_TABLE, Trait.FUNCTION, Trait.WIDE_KEYS),
+        Trait.PURGED_HEARTBEATS if mode == "ON" else Trait.FAILBACK,
     }
-    assert not is_lossy(Kind.COPY)
-    assert is_lossy(Kind.COPY, Trait.BEHIND) == (mode == "OFF")
+    assert is_lossy(Kind.COPY)
 
 
 def test_the_first_sixty_seeds_stop_each_reader_in_each_way_and_try_offsets_after_each_kind_of_event() -> None:
@@ -286,23 +281,21 @@ def test_rows_of_python_mysql_replication_are_understood(values: object) -> None
     assert judges.replay([change]).rows == {(TABLE, 4): PRIMARY[TABLE, 4]}
 
 
-def test_the_operator_gives_up_transactions_only_as_the_first_offer_after_a_copy() -> None:
-    give_up, failover = ("source", "give-up", f"{UUID}:7"), ("source", "failover", "--to", "db:3306")
+def test_the_operator_takes_the_first_offer_unless_told_to_wait() -> None:
     text = f"See `kingbus source candidates`. Keep them only on the replicas: `kingbus source give-up {UUID}:7`"
     both = f"{text}. Or: `kingbus source failover --to db:3306`"
 
-    assert advice.choose(text, published="", is_loss_known=True) is None
-    assert advice.choose(both, published="", is_loss_known=False) == failover
-    assert advice.choose(both, published="", is_loss_known=False, takes_first=True) == give_up
+    assert advice.choose(both, published="") == ("source", "give-up", f"{UUID}:7")
+    assert advice.choose(f"For a gap, let it commit a transaction first. {both}", published="") is None
 
 
-def test_the_end_of_a_copy_fills_a_placeholder_and_never_corrects_a_printed_set() -> None:
-    def choose(printed: str) -> object:
-        text = f"`kingbus source failover --leave-out {printed}`"
-        return advice.choose(text, published=f"{UUID}:1-5", is_loss_known=False, takes_first=True)
+def test_the_operator_runs_all_steps_of_a_gap() -> None:
+    steps = [("source", "stop"), ("source", "accept-gap", f"{UUID}:1"), ("source", "failover", "--to", "db:3306")]
+    listed = ", ".join(f"kingbus {' '.join(each)}" for each in steps)
+    text = f"Go on with a gap: {listed}. Each reader then gets an error. Or: kingbus source give-up {UUID}:7"
 
-    assert choose("SET") == ("source", "failover", "--leave-out", f"{UUID}:1-5")
-    assert choose(f"{UUID}:1-9") == ("source", "failover", "--leave-out", f"{UUID}:1-9")
+    assert advice.choose(text, published="") == steps[1]
+    assert advice.list_steps(text, steps[1]) == steps
 
 
 @pytest.mark.parametrize("needs", [Need.NOTHING, *Need])
@@ -336,10 +329,9 @@ def test_the_operator_fills_in_only_the_published_place() -> None:
     failover = ("source", "failover", "--to", "db:3306", "--at", "b.000003:9")
     accept = ("source", "accept-gap", "b.000002:4")
 
-    assert advice.choose(text, published="b.000003:9", is_loss_known=False) == failover
-    assert advice.choose(text, published="", is_loss_known=True) == accept
-    assert advice.choose(text, published="", is_loss_known=False) == accept
-    assert advice.choose("`kingbus source accept-gap PLACE`", published="b.000003:9", is_loss_known=True) is None
+    assert advice.choose(text, published="b.000003:9") == failover
+    assert advice.choose(text, published="") == accept
+    assert advice.choose("`kingbus source accept-gap PLACE`", published="b.000003:9") is None
 
 
 @pytest.mark.parametrize(
@@ -368,15 +360,6 @@ def test_a_command_within_a_sentence_ends_with_its_last_argument() -> None:
         "source start",
         "source failover --to db:3306 --at PLACE --accept-unproven",
         "source stop",
-    ]
-
-
-def test_empty_transactions_are_committed_only_on_advice() -> None:
-    text = f"the relay has transactions that the source lacks: {UUID}:2-3:7 (To rebuild the replicas instead,"
-
-    assert advice.find_gtids_to_fill(text) == []
-    assert advice.find_gtids_to_fill(f"{text} commit empty transactions with these GTIDs there.)") == [
-        f"{UUID}:{number}" for number in (2, 3, 7)
     ]
 
 

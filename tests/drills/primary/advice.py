@@ -11,15 +11,15 @@ Command = tuple[str, ...]
 _ARGUMENT = r"--[a-z-]+|[A-Z][A-Z_:]*[A-Z]\b|[\w.-]+:[\w.,:-]*\w|\d+m?s\b"
 _COMMAND = re.compile(rf"`kingbus ([^`]+)`|\bkingbus ([a-z]+ [a-z-]+(?: (?:{_ARGUMENT}))*)")
 """Within a sentence, a command without backticks ends before the first word that cannot be an argument."""
-_TO_FILL = re.compile(r"the source lacks: ([0-9a-f:,-]+) .*commit empty transactions with these GTIDs there")
 _GTID_SET = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}:\d+|(?:accept-gap|give-up|--accept-errant) SET\b")
 _PURGE = re.compile(r"PURGE (?:BINARY|MASTER) LOGS|RESET (?:BINARY LOGS|MASTER)")
 _GTID_MODE = re.compile(r"gtid_mode`? ?(?:=|to) ?[`']?(ON_PERMISSIVE)", re.IGNORECASE)
 _NEW_SCHEMA = re.compile(r"\bread (?:the schema|it) anew\b")
 _IF_LEFT_OUT = re.compile(r"Before you leave (?:them )?out\b.*?\banew\b")
-_OLD_SERVER = re.compile(r"first fail over to that server's own address, let the relay catch up")
+_GAP_STEPS = re.compile(r"with a gap: (.*?)\. Each reader")
+_WAIT = re.compile(r"first wait for the relay's next attempt|let it commit a transaction first")
 _PLACEHOLDER = re.compile(r"[A-Z][A-Z_:]+")
-_PUBLISHED = {("--at", "PLACE"), ("--leave-out", "SET")}
+_WAYS_ON = {("source", verb) for verb in ("failover", "accept-gap", "give-up")}
 _FILE = r"[\w.-]+\.\d{6,}"
 _SERVED_PLACE = re.compile(rf"({_FILE})'?(?::|,? (?:at )?position )(\d+)")
 
@@ -59,39 +59,34 @@ def is_needed(command: Command, needs: Need) -> bool:
     return bool(needs) and command[:2] == ("source", "failover") and options <= allowed
 
 
-def choose(text: str, *, published: str, is_loss_known: bool, takes_first: bool = False) -> Command | None:
-    """Return the printed command with which the relay is said to go on, if one is complete.
+def choose(text: str, *, published: str) -> Command | None:
+    """Return the first complete command with which the relay is said to go on, unless the text says to wait.
 
-    The operator knows what the provider has told: whether transactions were lost, and after a switch the `published`
-    place, or the GTID set at the end of a copy. That decides between alternatives, unless the operator `takes_first`.
-    Nothing else is filled in.
+    Only the `published` place is filled in. `source start` decides nothing, so it counts only if no other is offered.
     """
-    verbs = (
-        ["accept-gap", "failover", "start"] if is_loss_known and not published else ["failover", "accept-gap", "start"]
-    )
     filled = (_fill_in(command, published) for command in find_commands(text))
     # The status also says that a source was chosen by `kingbus source failover`, which is no advice.
     complete = [
         each for each in filled if each != ("source", "failover") and not any(map(_PLACEHOLDER.fullmatch, each))
     ]
-    if takes_first:
-        return next((each for each in complete if each[:2] in {("source", verb) for verb in (*verbs, "give-up")}), None)
-    return next((command for verb in verbs for command in complete if command[:2] == ("source", verb)), None)
+    ways = [each for each in complete if each[:2] in _WAYS_ON] + [it for it in complete if it == ("source", "start")]
+    return ways[0] if ways and not asks_to_wait(text) else None
+
+
+def asks_to_wait(text: str) -> bool:
+    """Return whether the text says that the relay will have other advice soon."""
+    return bool(_WAIT.search(text))
+
+
+def list_steps(text: str, command: Command) -> list[Command]:
+    """Return `command` with the others that the text lists in the same sentence about a gap."""
+    listed = (find_commands(each) for each in _GAP_STEPS.findall(" ".join(text.split())))
+    return next((steps for steps in listed if command in steps), [command])
 
 
 def is_same(one: Command, other: Command) -> bool:
     """Return whether two commands differ at most in their places and sets, which move while the primary writes."""
     return [word for word in one if ":" not in word] == [word for word in other if ":" not in word]
-
-
-def find_gtids_to_fill(text: str) -> list[str]:
-    """Return each GTID for which the text says to commit an empty transaction at the source."""
-    found, gtids = _TO_FILL.search(text), []
-    for member in found[1].split(",") if found else ():
-        uuid, *intervals = member.split(":")
-        for first, _, last in (interval.partition("-") for interval in intervals):
-            gtids += [f"{uuid}:{number}" for number in range(int(first), int(last or first) + 1)]
-    return gtids
 
 
 def find_gtid_mode(text: str) -> str:
@@ -100,20 +95,9 @@ def find_gtid_mode(text: str) -> str:
     return found[1] if found else ""
 
 
-def find_overtaken_tables(text: str) -> set[str]:
-    """Return the tables whose changes the text calls overtaken."""
-    found = re.findall(r"Its changes of (.*?) are overtaken|later updates or deletes in (.*?)\. If", text)
-    return {table for tables in found for table in "".join(tables).split(", ")}
-
-
 def asks_for_new_schema(text: str) -> bool:
     """Return whether the text says that readers have to learn the tables again, even if nothing is left out."""
     return bool(_NEW_SCHEMA.search(_IF_LEFT_OUT.sub("", text)))
-
-
-def asks_to_read_old_server(text: str) -> bool:
-    """Return whether the text says that a relay which is behind must go back to the old server first."""
-    return bool(_OLD_SERVER.search(text))
 
 
 def find_place_to_go_on(error: str) -> tuple[str, int] | None:
@@ -129,4 +113,4 @@ def find_files(error: str) -> list[str]:
 
 def _fill_in(command: Command, published: str) -> Command:
     pairs = zip(("", *command), command, strict=False)
-    return tuple(published if published and pair in _PUBLISHED else pair[1] for pair in pairs)
+    return tuple(published if published and pair == ("--at", "PLACE") else pair[1] for pair in pairs)

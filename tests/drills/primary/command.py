@@ -18,7 +18,8 @@ lead to a server without a log, or back to blue.
 
 Some switches occur only as a seed's featured event. Green backfills a column, truncates a table or swaps one, and blue
 then changes the same rows. Both add a column to one table, or green adds an AUTO_INCREMENT column and blue a row.
-Green drops a new column's default or adds a cascading key, and blue then writes what they affect.
+Green drops a new column's default, adds a cascading key or inserts a row, and blue then writes what they affect. Blue
+makes a table like one to which green has added a column. Green writes to a table that has another provider's name.
 Widened keys are not logged, or are followed by a logged CREATE INDEX, or by nothing but heartbeats. Both servers and
 the relay change to GTIDs just before the switch. Green was the primary before the relay's start. A heartbeat of green
 calls a stored function that writes. Likewise, a copy takes over while the relay is behind.
@@ -27,25 +28,22 @@ The readers are a replica, Debezium, and python-mysql-replication three times: f
 as a user with `--tables`. The last two may go by GTID. A reader stays connected, is away until the event is over, or is
 restarted twice after it. Debezium needs Java 25 and Maven; --reader chooses the readers.
 
-The operator runs what `kingbus status` and `kingbus source status` print, and fills in only the place that the provider
-publishes for `--at PLACE`. It is a violation if such a command fails, if the relay stays stuck or its status DOWN, or
-if any output offers to erase the primary, or names a GTID set for a relay without GTIDs. The status cannot know what
-the relay will find at a published place or a new address, so these commands alone may be answered with another one,
-such as the same with `--accept-unproven`. After a copy, a failback or rows that green has changed, the operator takes
-the first offer, and fills in the GTIDs at the end of a copy for `--leave-out SET`. Where the advice says so, the
-operator also sets `gtid_mode`, changes the replica's tables and lets Debezium read the schema anew, or lets a relay
-that was behind a copy read the old server first. Without GTIDs, that server is gone, and no place is published.
+The operator runs whichever command `kingbus status` and `kingbus source status` offer first, with the others of the
+same sentence, and fills in only the place that the provider publishes for `--at PLACE`. It is a violation if such a
+command fails, if the relay stays stuck or its status DOWN, or if any output offers to erase the primary, or names a
+GTID set for a relay without GTIDs. The status cannot know what the relay will find at a published place or a new
+address, so these commands alone may be answered with another one. Where the advice says so, the operator also waits,
+sets `gtid_mode`, or changes the replica's tables and lets Debezium read the schema anew.
 
 A switch must need no command unless a table has changed, green has purged GTIDs of its own, or it is a failback without
 GTIDs. Apart from that, the relay may ask only for a new address, for a `gtid_mode` in which green sends its log, and
 without GTIDs for the place after MySQL 5.7 or a purged overlap. Any other command is a violation. So is any advice to
 purge a log, and an offer of `accept-gap` or `give-up` while the address leads astray, or at a switch that needs neither
-a place nor a decision. A function's write must need a command, reach the replica, and stop the user with `--tables` as
-a gap does. If blue has changed rows again that green had changed, green's changes count as lost, the relay must name
-each such table, and every reader must get an error.
+a place nor a decision. A last column that green has added must reach the readers without a gap. After any other change
+that green has logged and kept, every reader must get an error.
 
 After each event, the changes that each reader has delivered are replayed. Each must fit the row before it, and the
-result must have all values of the primary's tables. Only if the event has lost transactions may a reader have an error
+result must have all values of the primary's tables. Only if the event may end in a gap may a reader have an error
 instead, and then no row from beyond the gap. Without GTIDs, it must also have what the relay had before the gap, and
 the error must name a place. A reader that goes on at that place must get every later row. The others begin anew with a
 snapshot through the relay, and are judged again.

@@ -14,6 +14,7 @@ from tests.drills.primary.lives import Settings
 from tests.drills.primary.tables import FIRST_ID, ORDERS, TOKENS, Key, Row, Table
 from tests.support import servers
 from tests.support.servers import MySQLServer
+from tests.support.source.provider_sign import make_rds_setting
 from tests.support.world import World
 
 HEARTBEATS = "mysql.rds_heartbeat2"
@@ -48,7 +49,7 @@ class Dump:
 
 def start(world: World, name: str, settings: Settings, *, server_id: int, extra: Sequence[str] = ()) -> MySQLServer:
     """Start a server that has the accounts, the provider's table and a function, and nothing in its binary log."""
-    options = [*list_options(settings), *extra]
+    options = [*list_options(world, settings), *extra]
     server = world.server(servers.release(settings.version), name, server_id=server_id, extra=options)
     accounts.create_at_source(server)
     run_unlogged(
@@ -66,9 +67,10 @@ def start(world: World, name: str, settings: Settings, *, server_id: int, extra:
     return server
 
 
-def list_options(settings: Settings) -> list[str]:
+def list_options(world: World, settings: Settings) -> list[str]:
     """Return the lines for a server's configuration file."""
     return [
+        make_rds_setting(world.directory, servers.release(settings.version)),
         f"gtid_mode={settings.gtid_mode}",
         f"enforce_gtid_consistency={'ON' if settings.has_gtids else 'OFF'}",
         f"binlog_checksum={'CRC32' if settings.has_checksums else 'NONE'}",
@@ -144,11 +146,6 @@ def beat_with_function(server: MySQLServer) -> None:
     server.execute("SET SESSION binlog_format = STATEMENT")
     server.execute(f"UPDATE {HEARTBEATS} SET value = value + shop.note_call() WHERE id = 1")
     server.execute("SET SESSION binlog_format = ROW")
-
-
-def has_call(server: MySQLServer) -> bool:
-    """Return whether the server has the row that `beat_with_function` writes."""
-    return bool(server.execute(f"SELECT 1 FROM {_CALLS}"))
 
 
 def maintain(server: MySQLServer) -> None:

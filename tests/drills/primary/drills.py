@@ -32,15 +32,6 @@ _STUCK_SECONDS = 45.0
 _REPLICA_ID = 100
 _DUMPS_AT_ONCE = 10
 _LOOKS_AT_A_DETOUR = 2
-_OVERTAKEN = {
-    (Trait.BACKFILL, tables.ORDERS.name),
-    (Trait.TRUNCATE, tables.TOKENS.name),
-    (Trait.SWAP, tables.TOKENS.name),
-    (Trait.BOTH_ADD, databases.LABELS),
-    (Trait.COUNTED, databases.VISITS),
-    (Trait.DEFAULTS, databases.FLAGS),
-    (Trait.CASCADE, databases.TEAMS),
-}
 
 
 class Drill:
@@ -114,6 +105,7 @@ class Drill:
         self._operator.learn(event, published)
         if Trait.NEW_ADDRESS in event.traits:
             self.counts[QUESTIONS] += self._operator.name_new_address()
+            self._first_after_advice = self._writers.take_id()
         self._due_kill = event.kill
         self._kill_leader_if(Kill.AT_EVENT)
         self._settle()
@@ -123,8 +115,6 @@ class Drill:
         if event.brings_gtids and isinstance(replica, Replica):
             replica.use_gtids()
         self._absent = ()
-        if Trait.FUNCTION in event.traits and FILTERED in self._readers:
-            self._renew_filtered()
         self._kill_leader_if(self._due_kill)
         self._restart_twice(event.restarted & self._readers.keys())
         errors = self._judge(event, is_replaced=is_replaced)
@@ -139,27 +129,11 @@ class Drill:
         self.counts[ERRORS] += len(errors)
         self._gap = None
 
-    def _renew_filtered(self) -> None:
-        """Judge the reader with `--tables` at green's logged statement, which no filter can pass, and begin it anew."""
-        reader, gap = self._readers[FILTERED], Gap(self._last_relayed, self._last_relayed + 1)
-        self._wait(lambda: bool(reader.find_error()), f"{FILTERED} to be stopped at a statement", [reader])
-        fault = judges.judge(reader.read_holding(), {}, gap, has_gtids=self._has_gtids)
-        assert not fault, f"{FILTERED}: {fault}"
-        reader.stop()
-        self._build(FILTERED)
-        self._settle()
-
     def _check_outcome(self, event: Event, errors: Collection[str]) -> None:
-        """Fail if the event has ended otherwise than it must, although the readers' rows do not show it."""
-        if event.is_overwritten:
+        """Fail if a reader has gone on past changes of green that the judged tables may not show."""
+        if event.has_unproven_changes:
             spared = sorted(self._readers.keys() - errors)
             assert not spared, f"{spared} got no error, although green's changes cannot be relayed in their order"
-            # One overtaken table brings the gap, and would hide that the relay has missed another.
-            unnamed = {table for trait, table in _OVERTAKEN if trait in event.traits} - self._operator.overtaken
-            assert not unnamed, f"the relay has not said that green's changes of {sorted(unnamed)} are overtaken"
-        if Trait.FUNCTION in event.traits:
-            assert self._operator.followed, "the relay took a function's write for bookkeeping"
-            assert all(map(databases.has_call, self._list_replicas())), "the replica lacks a function's write"
 
     def _happen(self, event: Event) -> str:
         """Let the provider act, and return any place that it publishes."""

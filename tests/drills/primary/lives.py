@@ -76,6 +76,12 @@ class Trait(enum.StrEnum):
     """A new column loses its default, and blue then inserts a row."""
     CASCADE = "cascading key at green"
     """Green adds it, and blue deletes a parent afterwards."""
+    LIKE = "a table made like one with green's column"
+    """Green adds a last column to a table, and blue then runs CREATE TABLE ... LIKE."""
+    EARLY_ROW = "row inserted at green"
+    """Blue inserts it too, without a log, and then updates it."""
+    OWN_TABLE = "another provider's heartbeat"
+    """Green writes to a table that has the name of Google's bookkeeping, although Amazon runs the server."""
     UNLOGGED = "keys widened without a log"
     """The statements of `WIDE_KEYS` are never logged, so green purges nothing."""
     INDEX = "CREATE INDEX at green"
@@ -90,14 +96,14 @@ class Trait(enum.StrEnum):
     """Green logs it as a statement, and the function writes to a table of the application."""
 
 
-_OVERWRITTEN = frozenset(
-    {Trait.BACKFILL, Trait.TRUNCATE, Trait.SWAP, Trait.BOTH_ADD, Trait.COUNTED, Trait.DEFAULTS, Trait.CASCADE}
+_UNPROVEN = frozenset(
+    {
+        *(Trait.BACKFILL, Trait.TRUNCATE, Trait.SWAP, Trait.BOTH_ADD, Trait.COUNTED, Trait.DEFAULTS, Trait.CASCADE),
+        *(Trait.LIKE, Trait.EARLY_ROW, Trait.OWN_TABLE, Trait.FUNCTION),
+    }
 )
-"""Readers can neither get these changes of green after blue's later ones, nor do without them."""
-_ONLY_FEATURED = _OVERWRITTEN | {
-    *(Trait.UNLOGGED, Trait.INDEX, Trait.IDLE),
-    *(Trait.EARLY_GTIDS, Trait.FAILBACK, Trait.FUNCTION),
-}
+"""Nothing proves that readers can get these changes of green after blue's later ones, or do without them."""
+_ONLY_FEATURED = _UNPROVEN | {Trait.UNLOGGED, Trait.INDEX, Trait.IDLE, Trait.EARLY_GTIDS, Trait.FAILBACK}
 """They are never drawn for the events around the featured one."""
 _BRING_GTIDS = frozenset({Trait.ASSIGNED_GTIDS, Trait.LATE_GTIDS})
 _RARE = _BRING_GTIDS | {Trait.WIDE_KEYS, Trait.NO_LOG, Trait.BACK_TO_BLUE}
@@ -109,7 +115,8 @@ _EXCLUDES = {
         *(Trait.COLUMN, Trait.WIDE_KEYS, Trait.HEARTBEATS, Trait.MAINTENANCE),
     },
     # Connectors read the schema anew at the relay's end, so that must be blue's end, with no ALTER still to come.
-    Trait.WIDE_KEYS: {Trait.BEHIND, Trait.LATE_GTIDS, Trait.COLUMN},
+    # No change to GTIDs is played after a gap.
+    Trait.WIDE_KEYS: {Trait.BEHIND, Trait.COLUMN, *_BRING_GTIDS},
     Trait.ASSIGNED_GTIDS: {Trait.LATE_GTIDS},
     # The relay must still read blue.
     Trait.BEHIND: {Trait.LAST_HEARTBEAT, Trait.LAST_MAINTENANCE, Trait.NEW_ADDRESS},
@@ -185,30 +192,21 @@ class Event:
 
     @property
     def is_lossy(self) -> bool:
-        """Whether the event leaves the relay no way on without a gap."""
-        if self.kind is Kind.COPY:
-            return self.is_copy_ahead and not self.before.has_gtids
-        return self.is_overwritten or self.kind not in {Kind.REBOOT, Kind.CRASH, Kind.SWITCH, Kind.GTIDS}
+        """Whether the first offer may be a gap."""
+        if self.kind is not Kind.SWITCH:
+            return self.kind not in {Kind.REBOOT, Kind.CRASH, Kind.GTIDS}
+        is_unknown = (Trait.PURGED_HEARTBEATS if self.has_gtids_at_takeover else Trait.FAILBACK) in self.traits
+        return is_unknown or self.has_unproven_changes or self.hides_statements
 
     @property
-    def is_copy_ahead(self) -> bool:
-        """Whether a copy has rows that the relay has not read. With GTIDs, the old server stays up for them."""
-        return self.kind is Kind.COPY and Trait.BEHIND in self.traits
-
-    @property
-    def is_overwritten(self) -> bool:
-        """Whether green has changed rows that blue has changed again."""
-        return bool(self.traits & _OVERWRITTEN)
+    def has_unproven_changes(self) -> bool:
+        """Whether green has made changes at which every reader must stop."""
+        return bool(self.traits & _UNPROVEN)
 
     @property
     def hides_statements(self) -> bool:
         """Whether green has changed tables by statements that no reader can get."""
         return Trait.WIDE_KEYS in self.traits or {Trait.COLUMN, Trait.EARLY_GTIDS} <= self.traits
-
-    @property
-    def takes_first_offer(self) -> bool:
-        """Whether the operator cannot tell which of the offered commands is right, and takes the first."""
-        return self.kind is Kind.COPY or self.is_overwritten or bool(self.traits & {Trait.FAILBACK, Trait.FUNCTION})
 
     @property
     def brings_gtids(self) -> bool:
@@ -224,7 +222,7 @@ class Event:
     def needs(self) -> Need:
         """What the relay may ask for. Bookkeeping and maintenance add nothing, as long as they can be read."""
         traits = self.traits
-        if self.kind is not Kind.SWITCH or traits & {Trait.COLUMN, Trait.WIDE_KEYS, Trait.FUNCTION, *_OVERWRITTEN}:
+        if self.kind is not Kind.SWITCH or traits & {Trait.COLUMN, Trait.WIDE_KEYS, *_UNPROVEN}:
             return Need.DECISION
         if self.has_gtids_at_takeover:
             return Need.DECISION if Trait.PURGED_HEARTBEATS in traits else Need.NOTHING
@@ -296,7 +294,11 @@ _FEATURED: tuple[Event | tuple[Event, Event], ...] = (
     (Event(Kind.GTIDS, restarted=frozenset({DEBEZIUM})), _switch(MYSQL_57, Trait.UPGRADE)),
     (_switch(MYSQL_80, Trait.EARLY_GTIDS, Trait.COLUMN), _switch(MYSQL_80, Trait.PURGED_HEARTBEATS)),
     Event(Kind.LOST_END),
-    _switch(MYSQL_84, Trait.COLUMN, Trait.BACKFILL, Trait.METADATA),
+    _switch(
+        MYSQL_84,
+        *(Trait.COLUMN, Trait.BACKFILL, Trait.METADATA, Trait.TRUNCATE, Trait.SWAP),
+        *(Trait.CASCADE, Trait.COUNTED, Trait.DEFAULTS, Trait.EARLY_ROW),
+    ),
     Event(Kind.REBOOT),
     (
         _switch(MYSQL_80, Trait.BEHIND, Trait.CHECKSUM, Trait.PURGED_HEARTBEATS),
@@ -322,9 +324,9 @@ _FEATURED: tuple[Event | tuple[Event, Event], ...] = (
         _switch(MYSQL_80, Trait.LATE_GTIDS, Trait.BEHIND),
         _switch(MYSQL_84, Trait.WIDE_KEYS, Trait.UNLOGGED, Trait.IDLE),
     ),
-    _switch(MYSQL_80, Trait.TRUNCATE, Trait.BOTH_ADD, Trait.CASCADE),
+    _switch(MYSQL_80, Trait.LIKE, Trait.BOTH_ADD),
     _switch(MYSQL_80, Trait.NO_LOG, Trait.BACK_TO_BLUE),
-    _switch(MYSQL_84, Trait.SWAP, Trait.COUNTED, Trait.DEFAULTS),
+    _switch(MYSQL_84, Trait.OWN_TABLE),
     (
         _switch(MYSQL_80, Trait.UPGRADE, Trait.ASSIGNED_GTIDS, Trait.HEARTBEATS, Trait.BEHIND),
         _switch(MYSQL_57, Trait.HEARTBEATS, Trait.LAST_HEARTBEAT),

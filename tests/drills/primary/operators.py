@@ -14,6 +14,7 @@ from tests.support.cluster import KingbusCluster
 from tests.support.waiting import wait_for
 
 _LOOK_EVERY_SECONDS = 1.5
+_REPEATS_MAX = 10
 
 
 class Operator:
@@ -32,11 +33,9 @@ class Operator:
         self._considered: Command | None = None
         self._published = self._last_read = ""
         self._needs = Need.DECISION
-        self._is_loss_known = self._takes_first = self._are_readers_unprepared = self._is_copy_ahead = False
+        self._may_lose = self._are_readers_unprepared = False
         self.followed: list[Command] = []
         """The commands since the last event."""
-        self.overtaken: set[str] = set()
-        """The tables that the relay has called so since the last event."""
 
     def note(self, text: str) -> None:
         """Append a line to the transcript."""
@@ -45,10 +44,9 @@ class Operator:
 
     def learn(self, event: Event, published: str) -> None:
         """Begin anew with what the provider has told about an event."""
-        self._published, self._is_loss_known = published, event.is_lossy
-        self._takes_first, self._are_readers_unprepared = event.takes_first_offer, event.hides_statements
-        self._is_copy_ahead = event.is_copy_ahead
-        self.followed, self.overtaken = [], set()
+        self._published, self._may_lose = published, event.is_lossy
+        self._are_readers_unprepared = event.hides_statements
+        self.followed = []
         self.expect(event.needs)
 
     def expect(self, needs: Need) -> None:
@@ -77,9 +75,7 @@ class Operator:
         if not text:
             return None
         self._set_gtid_mode(text)
-        self._considered = self._choose(text, self._published)
-        if self._is_loss_known and self._considered is None:
-            self._commit_empty(advice.find_gtids_to_fill(text))
+        self._considered = advice.choose(text, published=self._published)
         is_steady = earlier and self._considered and advice.is_same(earlier, self._considered)
         return self._considered if is_steady and self._considered not in self.followed else None
 
@@ -87,33 +83,36 @@ class Operator:
         """Run an advised command, which must succeed. Return how often a published place was answered by another."""
         needless = f"the switch must not need `kingbus {shlex.join(command)}`: {self._last_read}"
         assert advice.is_needed(command, self._needs), needless
-        if self._is_copy_ahead and advice.asks_to_read_old_server(self._last_read):
-            self._read_old_server()
-            return self.name_new_address()
-        if self._are_readers_unprepared and advice.asks_for_new_schema(self._last_read):
+        assert self._may_lose or command[1] != "accept-gap", f"nothing is lost, but: {self._last_read}"
+        if command[1] == "failover" and self._are_readers_unprepared and advice.asks_for_new_schema(self._last_read):
             self._are_readers_unprepared = False
             self.note("preparing the readers for the changed tables")
             self._prepare_readers()
         self.followed.append(command)
-        status, said = self._run(command)
+        for step in advice.list_steps(self._last_read, command):
+            status, said = self._run(step)
+            assert status == 0 or step == command, f"`kingbus {shlex.join(step)}` has failed: {said}"
+            if status:
+                break
         self._considered, self._looked = None, time.monotonic()
         if status == 0:
             return 0
         is_published = ("--at", self._published) in itertools.pairwise(command)
         if is_published and self._set_gtid_mode(said):
             return 1 + self.follow(command)
-        following = self._choose(said, "") if is_published else None
+        following = advice.choose(said, published="") if is_published else None
         return 1 + self.follow(self._check_way_on(command, said, following))
 
     def name_new_address(self) -> int:
         """Tell the relay the primary's new address, and follow a refusal's advice. Return what `follow` does."""
         command = ("source", "failover", "--to", self._provider.addresses[0])
         status, said = self._run(command)
+        for _ in range(_REPEATS_MAX):
+            if status and advice.asks_to_wait(said):
+                status, said = self._run(command)
         if status == 0:
             return 0
-        following = self._check_way_on(command, said, self._choose(said, self._published))
-        questions = self.follow(following)
-        return questions if following[1] == "failover" else questions + self.name_new_address()
+        return self.follow(self._check_way_on(command, said, advice.choose(said, published=self._published)))
 
     def change_to_gtids(self) -> None:
         """Take the second step of the manual's "Switching GTIDs on"."""
@@ -131,31 +130,11 @@ class Operator:
             explain=lambda: self.look()[:600],
         )
 
-    def _read_old_server(self) -> None:
-        """Fail over to the old server's own address, and wait until the relay has read it to its end."""
-        old = self._provider.former
-        command = ("source", "failover", "--to", f"{old.host}:{old.port}")
-        status, said = self._run(command)
-        assert status == 0, f"`kingbus {shlex.join(command)}` has failed: {said}"
-        _, end = old.binlog_position()
-        wait_for(
-            lambda: self._cluster.leader().receiver_status()["last_file_position"] == end,
-            what="the relay to read the old server",
-            explain=self.look,
-        )
-        self._is_copy_ahead = False
-
     def _check_way_on(self, refused: Command, said: str, following: Command | None) -> Command:
-        """Return the command that a refusal advises, which must be new and must not accept a gap without a loss."""
+        """Return the command that a refusal advises, which must be new."""
         failure = f"`kingbus {shlex.join(refused)}` has failed: {said}"
         assert following and following not in self.followed, failure
-        assert self._is_loss_known or following[1] != "accept-gap", f"although nothing was lost, {failure}"
         return following
-
-    def _choose(self, text: str, published: str) -> Command | None:
-        return advice.choose(
-            text, published=published, is_loss_known=self._is_loss_known, takes_first=self._takes_first
-        )
 
     def _set_gtid_mode(self, text: str) -> bool:
         """Set the primary's `gtid_mode` if the text advises another one, and return whether it does."""
@@ -167,17 +146,9 @@ class Operator:
         primary.execute(f"SET GLOBAL gtid_mode = {mode}")
         return True
 
-    def _commit_empty(self, gtids: list[str]) -> None:
-        """Take an advised step that is no command. Its alternative, `give-up`, would let readers diverge."""
-        for gtid in gtids:
-            self.note(f"committing an empty {gtid}")
-            for statement in (f"SET gtid_next = '{gtid}'", "BEGIN", "COMMIT", "SET gtid_next = AUTOMATIC"):
-                self._provider.primary.execute(statement)
-
     def _run(self, words: Command) -> tuple[int, str]:
         done = next(self._nodes).command(*words, seconds=120)
         self._last_read = said = done.stdout + done.stderr
         self.note(f"$ kingbus {shlex.join(words)}\n{said}")
         self.check(said)
-        self.overtaken |= advice.find_overtaken_tables(said)
         return done.returncode, said

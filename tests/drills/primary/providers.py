@@ -32,7 +32,7 @@ class Takeover(NamedTuple):
     """What is known once a new server has taken over."""
 
     published: str
-    """The place at which it has, the GTID set at the end of a copy, or nothing."""
+    """The place at which it has, or nothing."""
     gap: Gap | None
 
 
@@ -162,21 +162,20 @@ class Provider:
 
     def replace_by_copy(self, event: Event, relay: Relay) -> Takeover:
         """Let a server take over that has got the primary's rows by logged statements."""
-        new, first, gap = self._start(event.after), self._renumber_tables(), None
-        if event.is_copy_ahead:
+        new, first, is_behind = self._start(event.after), self._renumber_tables(), Trait.BEHIND in event.traits
+        if is_behind:
             last = relay.relay_mark()
             self.endpoint.hold()
-            gap = Gap(last, self.writers.take_id()) if event.is_lossy else None
         self.writers.wait_for_more()
         with self.writers.paused():
-            if not event.is_copy_ahead:
-                relay.relay_mark()
+            if not is_behind:
+                last = relay.relay_mark()
             databases.fill(new, databases.take_dump(self.primary.connect()), is_logged=True)
             databases.number_tables(new, tables.shift(event.shift), first)
             self._move_to(new, event)
             place = self._publish_place()
             # A relay that is behind may not go on at that place.
-            return Takeover("" if gap else new.gtid_executed() or place, gap)
+            return Takeover("" if is_behind else place, Gap(last, self.writers.take_id()))
 
     def put_back(self, event: Event, relay: Relay) -> Gap:
         """Let the primary go on from an earlier state, which lacks transactions that readers have."""
@@ -218,7 +217,7 @@ class Provider:
         relay.relay_mark()
         databases.raise_gtid_mode(group, "ON")
         self.settings = event.after
-        self.primary.set_extra(databases.list_options(self.settings))
+        self.primary.set_extra(databases.list_options(self._world, self.settings))
         relay.relay_mark()
 
     def _switch_gtids_on_with(self, green: MySQLServer, event: Event, relay: Relay) -> int:
@@ -234,7 +233,7 @@ class Provider:
             self._wait_for_row(green, last)
         databases.raise_gtid_mode(group, "ON")
         self.settings = replace(self.settings, gtid_mode="ON")
-        green.set_extra(databases.list_options(event.after))
+        green.set_extra(databases.list_options(self._world, event.after))
         relay.change_to_gtids()
         return last
 
@@ -312,6 +311,16 @@ class Provider:
         if Trait.BOTH_ADD in traits:
             green.execute(f"ALTER TABLE {databases.LABELS} ADD of_green INT")
             self.primary.execute(f"ALTER TABLE {databases.LABELS} ADD of_blue INT")
+        if Trait.LIKE in traits:
+            green.execute(f"ALTER TABLE {databases.TEAMS} ADD of_green INT DEFAULT 1")
+            self.primary.execute(f"CREATE TABLE shop.next_teams LIKE {databases.TEAMS}")
+        if Trait.EARLY_ROW in traits:
+            green.execute(f"INSERT INTO {databases.LABELS} VALUES (1)")
+            databases.run_unlogged(self.primary, f"INSERT INTO {databases.LABELS} VALUES (1)")
+            self.primary.execute(f"UPDATE {databases.LABELS} SET id = 2")
+        if Trait.OWN_TABLE in traits:
+            databases.run_unlogged(green, "CREATE TABLE mysql.heartbeat (id INT PRIMARY KEY)")
+            green.execute("INSERT INTO mysql.heartbeat VALUES (1)")
         if Trait.COUNTED in traits:
             green.execute(f"ALTER TABLE {databases.VISITS} ADD id INT AUTO_INCREMENT PRIMARY KEY")
             self.primary.execute(f"INSERT INTO {databases.VISITS} VALUES (1)")
@@ -331,7 +340,9 @@ class Provider:
                 self._wait_for_row(green, self.writers.mark())
                 if Trait.TRUNCATE in traits:
                     self.writers.forget_rows(TOKENS)
-                databases.run(green, *databases.TRUNCATE_TOKENS if Trait.TRUNCATE in traits else databases.SWAP_TOKENS)
+                    databases.run(green, *databases.TRUNCATE_TOKENS)
+                if Trait.SWAP in traits:
+                    databases.run(green, *databases.SWAP_TOKENS)
 
     def _idle(self, green: MySQLServer, relay: Relay) -> None:
         databases.beat(self.primary, ["ROW"] * 3)
@@ -367,8 +378,7 @@ class Provider:
             self.endpoint = self._world.proxy(server)
         else:
             self._lead_to(server)
-        is_still_read = event.is_copy_ahead and not event.is_lossy
-        if is_still_read or event.traits & {Trait.NEW_ADDRESS, Trait.LAST_HEARTBEAT, Trait.BACK_TO_BLUE}:
+        if event.traits & {Trait.NEW_ADDRESS, Trait.LAST_HEARTBEAT, Trait.BACK_TO_BLUE}:
             retired.execute("SET GLOBAL read_only = ON")
             self._formers.append(retired)
         else:
