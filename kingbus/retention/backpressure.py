@@ -1,7 +1,8 @@
 """Makes the receivers pull more slowly, rather than let a purge remove what is still being read.
 
-This runs on the leader. `readers` decides who is worth waiting for, `allowance` for how long if they are replicas, and
-`gate` whether a receiver may pause. See decisions/0020-keeping-the-reserve.md.
+This runs on the leader. The archiver is waited for as long as that costs no commit and no file of a source.
+For replicas, `readers` decides who is worth waiting for, and `allowance` for how long. See
+decisions/0020-keeping-the-reserve.md.
 """
 
 import math
@@ -14,7 +15,7 @@ import trio
 from kingbus import log
 from kingbus.retention.allowance import ReplicaAllowance
 from kingbus.retention.protocols import PurgeableChannel
-from kingbus.retention.readers import START_SECONDS, TRIAL_SECONDS, Reader, ReaderWatch, SourcePace
+from kingbus.retention.readers import START_SECONDS, Reader, ReaderWatch, SourcePace
 from kingbus.retention.replica_needs import ARCHIVER_PSEUDO_REPLICA_NAME
 from kingbus.state.retention import OldestBinlogNeededByReplica
 from kingbus.texts import escape_and_truncate
@@ -30,6 +31,8 @@ REPORTED_READERS_MAX: Final = 256
 """A member reports this many of its readers to the leader, beginning with those furthest behind."""
 HEADROOM: Final = 0.25
 """The share of the log that a backlog leaves free for other channels, or for semi-sync commits."""
+GIVE_WAY_SECONDS: Final = 30.0
+"""How far a channel falls behind for the replicas of other channels."""
 
 
 class Backpressure:
@@ -37,7 +40,8 @@ class Backpressure:
 
     `first_to_keep` returns the first log index that fits while a given share of the log stays free. `cut_position`
     returns the position up to which a channel's open file is due to be cut, or 0. `needs` lists where replicas were
-    last seen. `began_waiting` is called when the relay begins to wait for a reader.
+    last seen. `began_waiting` is called when the relay begins to wait for a reader. `urge_archive` is called
+    while it waits for the archive, and returns why that takes no files, or "".
     """
 
     def __init__(
@@ -48,13 +52,15 @@ class Backpressure:
         first_to_keep: Callable[[float], int],
         cut_position: Callable[[PurgeableChannel], int],
         began_waiting: Callable[[], None] = lambda: None,
+        urge_archive: Callable[[], str] = str,
     ) -> None:
         self._channels = channels
         self._needs = needs
         self._first_to_keep = first_to_keep
         self._cut_position = cut_position
         self._began_waiting = began_waiting
-        self._watch = ReaderWatch(self._file_size)
+        self._urge_archive = urge_archive
+        self._watch = ReaderWatch(self._is_purged)
         self._reports: dict[int, tuple[float, list[Reader]]] = {}
         self._given_up: dict[str, str] = {}
         self._first_paces: dict[int, SourcePace] = {}
@@ -71,7 +77,7 @@ class Backpressure:
 
     def reset(self) -> None:
         """Forget the readers and open the gates, because this node no longer leads."""
-        self._watch, self._began_at = ReaderWatch(self._file_size), None
+        self._watch, self._began_at = ReaderWatch(self._is_purged), None
         self.allowance = ReplicaAllowance(self.allowance.spent)
         self._reports.clear()
         self._set_gates({each.number: each for each in self._channels()}, [])
@@ -132,14 +138,19 @@ class Backpressure:
         awaited: list[Reader] = []
         given_up: dict[str, str] = {}
         for reader in sorted(endangered, key=lambda each: not each.is_archiver):
-            channel = channels[reader.channel]
-            reason = self._watch.reason_to_give_up(reader, channel.gate.pace(), now)
-            if not reader.is_archiver:
+            channel, reason = channels[reader.channel], ""
+            if reader.is_archiver:
+                is_risky = any(each.gate.facts().is_retention_hidden for each in channels.values())
+                if is_risky and self._watch.has_stalled(reader, now):
+                    reason = "it makes no progress, and it is unknown how long the source keeps its files"
+            else:
                 # Unless the archiver is given up, it has each file before that file is purged.
                 if ARCHIVER_PSEUDO_REPLICA_NAME not in given_up and _can_archive_serve(channel, reader):
                     continue
                 if not self.allowance.is_left_for(reader.name):
                     reason = "replicas have already delayed the relay for too long"
+                elif self._watch.has_stalled(reader, now):
+                    reason = "it makes no progress"
             if not reason:
                 awaited.append(reader)
                 continue
@@ -207,24 +218,26 @@ class Backpressure:
             self._first_paces.clear()
             self._began_waiting()
         with_readers = {each.channel for each in awaited}
+        archiver = next((each for each in awaited if each.is_archiver), None)
+        keeps_unarchived = archiver is not None and all(each.gate.facts().may_pause for each in channels.values())
         pausing = {
             number
             for number, each in channels.items()
-            if each.gate.facts().may_pause and (number in with_readers or self._may_give_way(each))
+            if each.gate.facts().may_pause and (number in with_readers or self._may_give_way(each) or keeps_unarchived)
         }
         # All channels fill one log, so a purge can wait only if all of them can.
         postpones = bool(awaited) and len(pausing) == len(channels)
         rows = (channels[each.channel].state.file(each.file) for each in awaited)
         self.keep_from = min(row.first_index for row in rows if row) if postpones else None
         self.is_waiting = bool(awaited)
-        names = {each.name for each in awaited}
-        self._awaited_replicas = set() if ARCHIVER_PSEUDO_REPLICA_NAME in names else names
+        self._awaited_replicas = set() if archiver else {each.name for each in awaited}
+        fault = self._describe_archive_fault(archiver) if archiver else ""
         labels = list(dict.fromkeys(each.label for each in awaited))
         for number, channel in channels.items():
             own = [each for each in awaited if each.channel == number]
             has_backlog = not self._first_paces.get(number, SourcePace()).is_current
             waits = number in pausing and (bool(own) or has_backlog)
-            channel.gate.set(labels if waits else (), is_purge_postponed=postpones)
+            channel.gate.set(labels if waits else (), postponed_for=labels if postpones else (), archive_fault=fault)
             if any(each.file == channel.state.files[-1].ordinal for each in own):
                 channel.archive_open_file_now()
 
@@ -234,12 +247,14 @@ class Backpressure:
         if pace.lag_seconds is None:
             return True
         first = self._first_paces.setdefault(channel.number, pace)
-        return pace.lag_seconds - (first.lag_seconds or 0.0) < TRIAL_SECONDS
+        return pace.lag_seconds - (first.lag_seconds or 0.0) < GIVE_WAY_SECONDS
 
-    def _file_size(self, channel: int, ordinal: int) -> int | None:
-        rows = (each.state.file(ordinal) for each in self._channels() if each.number == channel)
-        row = next(rows, None)
-        return None if row is None else row.end_position
+    def _is_purged(self, reader: Reader) -> bool:
+        return not any(each.state.file(reader.file) for each in self._channels() if each.number == reader.channel)
+
+    def _describe_archive_fault(self, archiver: Reader) -> str:
+        has_stalled = self._watch.has_stalled(archiver, trio.current_time())
+        return self._urge_archive() or ("the upload to the archive makes no progress" if has_stalled else "")
 
 
 def _can_archive_serve(channel: PurgeableChannel, reader: Reader) -> bool:

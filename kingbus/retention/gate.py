@@ -7,9 +7,8 @@ from typing import Final
 
 import trio
 
-from kingbus.binlog.write_mark import WriteMark
-from kingbus.problems import Problem, ProblemCode
-from kingbus.retention.readers import ARCHIVER_LABEL, RATE_WINDOW_SECONDS, SourcePace
+from kingbus.problems import Effect, Problem, ProblemCode
+from kingbus.retention.readers import ARCHIVER_LABEL, SourcePace
 
 EXPIRY_MARGIN_SECONDS: Final = 3600.0
 """The receiver stops waiting this long before the source may expire the file that it pulls, or halfway there if the
@@ -37,6 +36,8 @@ class PullFacts:
     """None while nothing is pulled."""
     source_keeps_seconds: int = 0
     """0 for ever or unknown, and negative if the source keeps no closed file."""
+    is_retention_hidden: bool = False
+    """Whether the source may drop a file at any time, as a relay or a provider does that tells no retention."""
 
     @property
     def may_pause(self) -> bool:
@@ -60,21 +61,26 @@ class ReceiverGate:
         self.facts: Callable[[], PullFacts] = PullFacts
         self.waits_for: Sequence[str] = ()
         """The labels of the readers for which the gate is closed."""
-        self.is_purge_postponed = False
-        """Whether files are kept for a reader, so that a full reserve is no error."""
-        self.mark: WriteMark | None = None
-        self._closed_at = -math.inf
+        self._postponed_for: Sequence[str] = ()
+        self._archive_fault = ""
         self._polled_at = math.inf
         self._paused_since: float | None = None
         self._last_pause: tuple[float, Sequence[str]] = -math.inf, ()
         self._bytes_to_drain = 0
 
-    def set(self, waits_for: Sequence[str], *, is_purge_postponed: bool) -> None:
-        self.waits_for, self.is_purge_postponed = waits_for, is_purge_postponed
-        if waits_for:
-            self._closed_at = trio.current_time()
-        elif not is_purge_postponed:
+    def set(self, waits_for: Sequence[str], *, postponed_for: Sequence[str], archive_fault: str) -> None:
+        """Name the readers for which the gate is closed, and those for which files are kept in a full reserve.
+
+        `archive_fault` says why the awaited archive takes no files, or is empty.
+        """
+        self.waits_for, self._postponed_for, self._archive_fault = waits_for, postponed_for, archive_fault
+        if not waits_for and not postponed_for:
             self._paused_since = None
+
+    @property
+    def is_purge_postponed(self) -> bool:
+        """Whether files are kept for a reader, so that a full reserve is no error."""
+        return bool(self._postponed_for)
 
     def admits(self, size: int) -> bool:
         """Return whether a batch of `size` bytes may be proposed now."""
@@ -85,16 +91,16 @@ class ReceiverGate:
         now = trio.current_time()
         if now - self._polled_at > UNANSWERED_POLL_SECONDS:
             # The source may have died. Only reading on shows that, and saves what it has sent.
-            self._bytes_to_drain, self._polled_at, self.mark = DRAIN_BYTES, math.inf, None
+            self._bytes_to_drain, self._polled_at = DRAIN_BYTES, math.inf
         if self._bytes_to_drain > 0:
             self._bytes_to_drain -= size
             return True
-        self._last_pause = now, self.waits_for
         self.note_pause()
         return False
 
     def note_pause(self) -> None:
         """Record that a batch waits, at the closed gate or for a postponed purge."""
+        self._last_pause = trio.current_time(), self.waits_for or self._postponed_for
         if self._paused_since is None:
             self._paused_since = trio.current_time()
 
@@ -111,26 +117,23 @@ class ReceiverGate:
         self._polled_at, self._bytes_to_drain = trio.current_time(), 0
 
     def end_session(self) -> None:
-        self._polled_at, self._bytes_to_drain, self.mark = math.inf, 0, None
+        self._polled_at, self._bytes_to_drain = math.inf, 0
         self.end_pause()
-
-    @property
-    def wants_marks(self) -> bool:
-        """Whether the source's rate is needed, so that the receiver should keep `mark` fresh."""
-        return trio.current_time() - self._closed_at < RATE_WINDOW_SECONDS
 
     def pace(self) -> SourcePace:
         since = self._paused_since
         return SourcePace(
             lag_seconds=self.facts().lag_seconds,
             paused_seconds=0.0 if since is None else trio.current_time() - since,
-            mark=self.mark,
         )
 
     def problems(self, address: str) -> Iterator[Problem]:
         """Yield the problems that say why the relay pulls slowly from `address`, if it does."""
         paused_at, labels = self._last_pause
         if not labels or trio.current_time() - paused_at > REPORT_SECONDS:
+            return
+        if ARCHIVER_LABEL in labels and self._archive_fault:
+            yield _build_archive_outage_problem(address, self._archive_fault)
             return
         if ARCHIVER_LABEL in labels and (self.facts().lag_seconds or 0.0) > FAR_BEHIND_SECONDS:
             yield Problem(
@@ -148,3 +151,20 @@ class ReceiverGate:
             text=f"the relay pulls more slowly from {address} and waits for {names}, because "
             "the reserve is full of files that are still being read",
         )
+
+
+def _build_archive_outage_problem(address: str, fault: str) -> Problem:
+    action = "make the archive writable, or raise reserve-data-size on every member"
+    return Problem(
+        code=ProblemCode.PULL_HELD,
+        subject=address,
+        text=f"the relay has stopped pulling from {address} and waits for the archive, so readers get nothing new. "
+        f"The reserve is full of files that are not archived: {fault}",
+        cause=fault,
+        action=action,
+        advice="make the archive writable: the relay then goes on by itself. A failover would now lose what the relay "
+        "lacks. If readers cannot wait, raise reserve-data-size in every member's file, and restart one member at a "
+        "time. Without the disk space for that, remove the section `archive` in the same way, which leaves a gap in "
+        "the archive",
+        effect=Effect.NONE,
+    )

@@ -11,7 +11,7 @@ decisions/0027-channels.md. This module must not depend on how the log is stored
 
 import json
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, Protocol
 
@@ -125,6 +125,9 @@ class BinlogPurger:
 
     Files are old only by `proven_time`. `doubtful_needs` returns the replicas that are older by `clock` alone, whose
     files are kept too.
+
+    `urge_archive` is as in `Backpressure`. `before_purge` is awaited with the log index before which the default
+    channel's files are about to be purged.
     """
 
     def __init__(
@@ -142,6 +145,8 @@ class BinlogPurger:
         hosts: Callable[[], Iterable[tuple[str, str]]] = tuple,
         departures: Callable[[], Iterable[tuple[int, ReplicaDisconnect]]] = tuple,
         doubtful_needs: Callable[[], Iterable[OldestBinlogNeededByReplica]] = tuple,
+        urge_archive: Callable[[], str] = str,
+        before_purge: Callable[[int], Awaitable[None]] | None = None,
     ) -> None:
         self.replicas = ReplicaTracker(
             transport=transport,
@@ -159,7 +164,9 @@ class BinlogPurger:
             first_to_keep=self._find_first_retainable_index,
             cut_position=self._find_due_cut_position,
             began_waiting=self._decide_soon,
+            urge_archive=urge_archive,
         )
+        self._before_purge = before_purge
         self._rest = trio.CancelScope()
         self._growth = LogGrowthEstimator()
         self._channels = channels
@@ -482,8 +489,7 @@ class BinlogPurger:
                 # because that transaction may still complete.
                 return
             await self._discard_partial_transaction(channel)
-        cut = Purge(channel=channel.number, first_index=index, description=description)
-        await propose_and_wait_until_applied(self._node, Command(purge=cut))
+        await self._commit_purge(Purge(channel=channel.number, first_index=index, description=description))
         if is_empty:
             # The binlog file had no events left, so this purge removed nothing and needs no warning.
             return
@@ -553,10 +559,14 @@ class BinlogPurger:
                 reason=made.reason,
                 first_file=made.first.served_name,
             )
-        purge = Purge(channel=channel.number, first_index=made.first.first_index)
-        await propose_and_wait_until_applied(self._node, Command(purge=purge))
+        await self._commit_purge(Purge(channel=channel.number, first_index=made.first.first_index))
         metrics.BINLOG_PURGES.labels(made.reason).inc()
         _log.info("purged", first_file=made.first.served_name, reason=made.reason)
+
+    async def _commit_purge(self, purge: Purge) -> None:
+        if self._before_purge is not None and not purge.channel:
+            await self._before_purge(purge.first_index)
+        await propose_and_wait_until_applied(self._node, Command(purge=purge))
 
     # The following methods handle manual purges, and run on the leader.
 

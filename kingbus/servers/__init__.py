@@ -23,7 +23,6 @@
 | `login_tokens`, `rds_signer` | the tokens with which it logs in at Amazon RDS |
 | `statement_link` | a connection that carries a client's statements |
 | `questions`, `server_info` | the SQL that a source is asked, and its answers |
-| `write_marks` | how far a source has written its binary log |
 | `session_plan` | checks of a source's configuration; where a session starts |
 | `log_heads`, `recent_start` | the beginnings of a primary's recent files; the one with which a new relay begins |
 | `survey`, `expiry` | further settings, for the check before a source is stored |

@@ -21,7 +21,6 @@ import trio
 from pymysql.connections import Connection
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.write_mark import WriteMark
 from kingbus.delay import own_delay
 from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address
 from kingbus.mysql.compression import CompressionAlgorithm
@@ -71,7 +70,6 @@ from kingbus.servers.wire.driver import (
 )
 from kingbus.servers.wire.driver_errors import call_translating_pymysql_errors, os_error_message, underlying_os_error
 from kingbus.servers.wire.tls import SourceTlsContextCache
-from kingbus.servers.write_marks import query_write_mark
 from kingbus.texts import quote_sql_string
 
 TCP_CONNECT_SECONDS_MAX: Final = 9.0
@@ -387,13 +385,12 @@ class SourceConnection:
         return await self._run(self._questions.newest_binlog_end)
 
     async def allow_long_pauses(self) -> None:
-        """Keep the source from ending the dump while the relay waits for a reader of its log."""
-        statement = "SET SESSION net_write_timeout = 3600"
-        await self._run(lambda: self._questions.run_first_accepted_statement(statement))
+        """Keep the source from ending the dump while the relay waits, which may take days if the archive is away.
 
-    async def write_mark(self, info: SourceInfo, known_file: str) -> WriteMark:
-        """Return how far the source has written its binary log, which includes `known_file`."""
-        return await self._run(lambda: query_write_mark(self._questions, info, known_file))
+        A server purges no file that a dump has yet to send.
+        """
+        statement = "SET SESSION net_write_timeout = 2000000"  # Its milliseconds must fit into 31 bits.
+        await self._run(lambda: self._questions.run_first_accepted_statement(statement))
 
     async def binlog_filters(self) -> dict[str, str] | None:
         """Read the source's binlog filters, or return None if the account lacks REPLICATION CLIENT."""

@@ -1,5 +1,6 @@
 """Derives from a session whether the receiver may pause for a reader. This module does no I/O."""
 
+from kingbus.mysql.providers import identify_provider
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.retention.gate import PullFacts
 from kingbus.servers.server_info import SourcePollResult
@@ -30,6 +31,8 @@ def derive_pull_facts(
         has_semi_sync=dump.acknowledged_position is not None,
         lag_seconds=max(0.0, lag),
         source_keeps_seconds=session.source_keeps_seconds,
+        is_retention_hidden=not session.source_keeps_seconds
+        and (session.is_relay or identify_provider(address=session.address, file_name=newest.name) is not None),
     )
 
 

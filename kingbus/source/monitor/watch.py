@@ -25,7 +25,7 @@ from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.proposals import ProposingRaftNode, propose_and_wait_until_applied
 from kingbus.retention.gate import ReceiverGate
 from kingbus.servers.connection import SourceConnection
-from kingbus.servers.errors import ServerRefusedError, SourceUnreachableError
+from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.group import (
     GROUP_MEMBERS_VARIABLE_NAME,
     ReplicationGroup,
@@ -61,7 +61,6 @@ _FILE_AGE_PER_PAUSE: Final = 10
 """Without GTIDs, the watched file needs a query of its own. The pause between two is its age divided by this."""
 ACK_REQUEST_POLL_SECONDS: Final = 0.05
 ASK_SECONDS: Final = 10.0
-WRITE_MARK_SECONDS: Final = 3.0
 GROUP_QUERY_PAUSE_SECONDS: Final = 2.0
 """The pause between queries of a source that belongs to a replication group. It is short, because with semi-sync a
 newly elected primary waits until the relay has switched to it.
@@ -126,8 +125,8 @@ class SourceSettingsWatcher:
         session. `changed` is called with each reading of the source's settings, `pulsed` with each semi-sync poll, and
         `follow` with the source's replication group. `asked` returns how many semi-sync acknowledgements the source has
         requested. `identity` is the relay's server id and UUID. `registered` is the host and port that the relay sent
-        in COM_REGISTER_SLAVE, and `reported` returns the host and port that it should send now. `gate` is told how much
-        the source writes.
+        in COM_REGISTER_SLAVE, and `reported` returns the host and port that it should send now. `gate` is told when the
+        source has answered.
         """
         self._connect = connect
         self._monitor = monitor
@@ -160,7 +159,6 @@ class SourceSettingsWatcher:
         """
         self._file = 0
         self._gate = gate
-        self._mark_at = 0.0
         self._polled_end = (0, 0)
         """Where the relay's log ended at the last poll."""
         self._limits_read_at = -math.inf if self._is_semi_sync_configured() else trio.current_time()
@@ -226,7 +224,6 @@ class SourceSettingsWatcher:
             await self._check_reserved_login_privilege(connection)
             await self._pulsed(poll)
             self._gate.note_poll()
-            await self._measure_writes(connection)
             await self._read_hourly_limits(connection)
             await self._read_binlog_filters(connection)
             is_installed = poll.semi_sync is not None and not self._info.has_semi_sync
@@ -256,7 +253,7 @@ class SourceSettingsWatcher:
     def _may_poll_lightly(self) -> bool:
         """Return whether nothing depends on the next second's poll, and nothing hints that commits wait."""
         polls = self._monitor.polls
-        if needs_close_polls(self._relay.state) or self._gate.wants_marks or self._gate.waits_for:
+        if needs_close_polls(self._relay.state) or self._gate.waits_for or self._gate.is_purge_postponed:
             return False
         has_semi_sync = bool(polls and polls[-1].semi_sync and polls[-1].semi_sync.is_enabled)
         may_hang = self._monitor.is_disk_awaited and self._polled_end == self._get_log_end()
@@ -305,19 +302,6 @@ class SourceSettingsWatcher:
         elif is_purged is not None:
             self._measure = self._measure.with_kept(file, now, rotated_at=state.files[-1].start.created)
             self._watched = replace(file, seen_at=now)
-
-    async def _measure_writes(self, connection: SourceConnection) -> None:
-        """Ask how far the source has written, while the relay waits for a reader now and then."""
-        gate, files = self._gate, self._relay.state.files
-        # The question can block behind a commit that waits for semi-sync.
-        if not files or not gate.wants_marks or gate.facts().is_awaited:
-            gate.mark = None
-        elif trio.current_time() >= self._mark_at:
-            self._mark_at = trio.current_time() + WRITE_MARK_SECONDS
-            try:
-                gate.mark = await connection.write_mark(self._info, files[-1].name)
-            except ServerRefusedError:
-                gate.mark = None
 
     async def _check_reserved_login_privilege(self, connection: SourceConnection) -> None:
         """Check whether the relay's account could still log in if commits waiting for semi-sync used up the source's

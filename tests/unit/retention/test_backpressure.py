@@ -90,8 +90,24 @@ async def test_replica_that_the_archive_can_serve_is_not_waited_for(autojump_clo
     assert await pull(rig, lambda at: [replica("a", at), archiver(4)]) == 0
 
 
-async def test_replica_gets_its_allowance_once_the_archive_has_stalled(autojump_clock):
+async def test_stalled_archive_is_waited_for_and_the_status_says_why(autojump_clock):
     rig = full_rig()
+    assert await pull(rig, lambda _: [archiver(1)], seconds=1000) == 1000
+    assert rig.files == rig.all
+    (held,) = rig.default.gate.problems("db1:3306")
+    assert (held.code, held.cause) == ("pull-held", "the upload to the archive makes no progress")
+
+
+async def test_archive_is_not_waited_for_once_the_source_may_expire_what_the_relay_lacks(autojump_clock):
+    rig = full_rig()
+    rig.default.facts = PullFacts(lag_seconds=83000, source_keeps_seconds=86400)
+    assert await pull(rig, lambda _: [archiver(1)], seconds=5) == 0
+    assert rig.files == rig.all[3:]
+
+
+async def test_stalled_archive_gives_way_to_replicas_if_the_source_may_drop_files_at_any_time(autojump_clock):
+    rig = full_rig()
+    rig.default.facts = PullFacts(lag_seconds=3600, is_retention_hidden=True)
     rig.default.is_served_from_archive = True
     assert await pull(rig, lambda at: [replica("a", at), archiver(1)]) in {34, 35, 36}
 
@@ -129,7 +145,7 @@ async def test_wait_ends_as_soon_as_a_commit_may_wait(autojump_clock):
 
 async def test_reader_that_stalled_long_ago_delays_nothing(autojump_clock):
     rig = Rig()
-    rig.default.facts, rig.default.reading = PullFacts(lag_seconds=0), [archiver(1)]
+    rig.default.facts, rig.default.reading = PullFacts(lag_seconds=0), [replica("a", 4)]
     async with running(rig):
         await look()
         rig.reserve_for(1)

@@ -327,3 +327,20 @@ async def test_channel_waits_only_briefly_for_a_reader_of_another_channel(autoju
         rig.channel.facts = PullFacts(lag_seconds=30)
         await look(1)
         assert rig.all[0] not in rig.files
+
+
+async def test_channel_waits_for_the_archive_until_its_commits_may_wait(autojump_clock) -> None:
+    rig = SharedLog(goes_on=True)
+    rig.default.facts, rig.channel.facts = PullFacts(lag_seconds=0), PullFacts(lag_seconds=0)
+    rig.default.reading = [Reader(0, "archive", "the archive", 1, 4)]
+    rig.reserve_for(30)
+    async with running(rig):
+        await look(1)
+        rig.channel.facts = PullFacts(lag_seconds=3000)
+        await look(60)
+        assert rig.files == rig.all
+        rig.channel.gate.note_pause()
+        assert [each.code for each in rig.channel.gate.problems("db2:3306")] == ["pull-held"]
+        rig.channel.facts = PullFacts(is_awaited=True)
+        await look(1)
+        assert rig.all[0] not in rig.files
