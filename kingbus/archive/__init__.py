@@ -14,6 +14,9 @@ This package must not depend on HTTP routes, configuration files or Raft.
 | `file_notes` | the tables and statements of a file, for searches |
 | `archiver`, `file_upload`, `chunks` | copying closed files |
 | `piece_writer`, `pieces` | copying the open file |
+| `memory`, `owed` | what a node remembers of its archive, such as the files that were purged too early |
+| `refetch`, `source_file` | fetching those files from the source again |
+| `write_test` | whether a node may write to the store |
 | `hangs` | noticing a store that neither works nor fails |
 | `file_stream`, `extended_log` | archived files as batches, before those of the node's own log |
 | `file_bytes` | reading the large events of an archived file again |

@@ -6,7 +6,7 @@ already sent. This module must not depend on the kind of storage, or on how the 
 
 import math
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
@@ -26,6 +26,7 @@ from kingbus.archive.file_notes import FileSummarizer, encode_search_summary
 from kingbus.archive.file_upload import FileUpload
 from kingbus.archive.hangs import HangWatch
 from kingbus.archive.origin import RestoreMetadata
+from kingbus.archive.owed import OwedFile
 from kingbus.archive.piece_writer import OpenBinlogFileUploader
 from kingbus.archive.store import Store
 from kingbus.backoff import ExponentialBackoff
@@ -45,6 +46,8 @@ CATALOGUE_REFRESH_SECONDS: Final = 30.0
 """How often a node reloads the list of archived binlog files, to see the files that another node has uploaded."""
 ARCHIVE_RETRY_DELAY_SECONDS_MIN: Final = 1.0
 ARCHIVE_RETRY_DELAY_SECONDS_MAX: Final = 60.0
+AWAITED_RETRY_DELAY_SECONDS: Final = 5.0
+"""The pause after a failed upload while the relay waits for the archive, and its readers get nothing new."""
 _CLOSED_FILES_TASK: Final = "closed files"
 
 _log = get_logger("archive")
@@ -61,7 +64,7 @@ class ArchiveStatus:
     is_uploading_node: bool
     files: int
     files_behind: int | None
-    """The number of closed files that wait, or None if this node has not read the archive."""
+    """The number of closed files that wait, in the log or at the source. None if this node has not read the archive."""
     oldest_file_name: str
     newest_file_name: str
     last_success: float | None
@@ -69,8 +72,8 @@ class ArchiveStatus:
     has_conflict: bool
     error_count: int
     files_missing: int
-    """The number of binlog files that were purged before they could be archived. Replicas cannot be served from any
-    point before the last of these files.
+    """The number of binlog files that were purged before they could be archived, and are not going to be fetched
+    again. Replicas cannot be served from any point before the last of these files.
     """
     damage_messages: list[str]
 
@@ -111,6 +114,7 @@ class Archiver:
         self._failures: dict[str, tuple[str, type[Exception]]] = {}
         """The message and type of the error of each background task whose last attempt failed, by task name."""
         self._errors = 0
+        self._retry_pause = trio.CancelScope()
         self._reading = trio.Lock()
         self._readings_begun = self._readings_ended = 0
         self._not_read: ArchiveStorageError | None = None
@@ -127,6 +131,10 @@ class Archiver:
         """Further background tasks for the archive, such as deleting expired files, by name. `run` repeats them
         forever, and their errors appear in the archive's status.
         """
+        self.files_to_fetch: Callable[[], Sequence[OwedFile]] = tuple
+        """Returns the purged files that are going to be fetched from the source again."""
+        self.archived_through: Callable[[], int] = int
+        """Returns the ordinal up to which the files were archived before this node's start."""
         self._quiet_at = quiet_at
         self._quiet_since = (0, 0), 0.0
         """The (binlog file sequence number, position) at which the archive last held everything that the source had
@@ -168,6 +176,12 @@ class Archiver:
             else ""
         )
 
+    def urge(self) -> str:
+        """Retry a failed upload soon, because the relay waits for it. Return what has failed or hangs, or ""."""
+        self._retry_pause.deadline = min(self._retry_pause.deadline, trio.current_time() + AWAITED_RETRY_DELAY_SECONDS)
+        failure = self._failures.get(_CLOSED_FILES_TASK)
+        return failure[0] if failure else self._hangs.describe()
+
     def unarchived_closed_files(self) -> list[FileRow]:
         """Return this node's closed binlog files that are not archived yet, oldest first. Files whose beginning has
         already been purged are omitted.
@@ -200,7 +214,9 @@ class Archiver:
         files = self._log.state.files
         if not files or not self._leads():
             return None
-        whole = (row for row in files if row.closed and not row.cut_position)
+        # After a restart the store may be away, and a reserve that is full of archived files is no reason to wait.
+        done = self.archived_through() if self._catalogue.read_at is None else 0
+        whole = (row for row in files if row.closed and not row.cut_position and row.ordinal > done)
         row = next((row for row in whole if not self._has_catalogue_entry(row)), None)
         if row is None:
             is_done = self._has_catalogue_entry(files[-1])
@@ -218,7 +234,7 @@ class Archiver:
             serves_replicas=self.is_serving,
             is_uploading_node=self._leads(),
             files=len(files),
-            files_behind=None if self._is_unread else len(self.unarchived_closed_files()),
+            files_behind=None if self._is_unread else len(self.unarchived_closed_files()) + len(self.files_to_fetch()),
             oldest_file_name=files[0].row.served_name if files else "",
             newest_file_name=files[-1].row.served_name if files else "",
             last_success=self._last_success,
@@ -264,7 +280,8 @@ class Archiver:
             return 0
         first, end = archived[0].row.ordinal, held[0].ordinal
         there = sum(1 for file in archived if file.row.ordinal < end and file.row.closed)
-        return max(end - first, there) - there
+        coming = sum(first < each.row.ordinal < end for each in self.files_to_fetch())
+        return max(0, end - first - there - coming)
 
     async def run(self) -> None:
         """Run all archive tasks until the node stops."""
@@ -279,7 +296,8 @@ class Archiver:
         """Note the files that wait. This task asks nothing of the store, so it cannot hang."""
         while True:
             behind = self.unarchived_closed_files()
-            metrics.ARCHIVE_FILES_AWAITING_UPLOAD.set(math.nan if self._is_unread else len(behind))
+            count = len(behind) + len(self.files_to_fetch())
+            metrics.ARCHIVE_FILES_AWAITING_UPLOAD.set(math.nan if self._is_unread else count)
             names = (row.served_name for row in behind if not self._has_catalogue_entry(row))
             oldest = next(names, None) if self._leads() else None
             self._hangs.note_waiting(oldest, self._last_success)
@@ -294,7 +312,10 @@ class Archiver:
                 is_there_more = await step()
             except Exception as error:  # noqa: BLE001 - nothing of an archive ends the node
                 self._record_failure(what, error, backoff.delay)
-                await trio.sleep(backoff.next_delay())
+                with trio.CancelScope() as pause:
+                    if what == _CLOSED_FILES_TASK:
+                        self._retry_pause = pause
+                    await trio.sleep(backoff.next_delay())
             else:
                 self._failures.pop(what, None)
                 backoff.reset()
@@ -424,7 +445,7 @@ class Archiver:
                 await self._upload_file_and_catalogue_entry(held, size, after, read, notes=read.notes)
         except PurgedWhileReadingError:
             if self._catalogue.file(held.ordinal) is None:
-                _log.error("a file was purged before it was archived", file=held.served_name)
+                _log.warning("a file was purged before it was archived", file=held.served_name)
         self._last_step = held.ordinal, readings
 
     async def _replace_lost_object(self, known: ArchivedFile, read: Callable[[int], Awaitable[bytes]]) -> None:
@@ -459,7 +480,18 @@ class Archiver:
         file = await upload.run(after, self._compression, self._leads, note_progress)
         if file is None:
             return
-        file = replace(file, origin=RestoreMetadata.from_relay_state(self._log.state, row), notes=notes())
+        origin = RestoreMetadata.from_relay_state(self._log.state, row)
+        await self._finish_file(replace(file, origin=origin, notes=notes()))
+
+    async def upload_fetched_file(
+        self, owed: OwedFile, read: Callable[[int], Awaitable[bytes]], runner: ThreadRunner
+    ) -> None:
+        """Archive a file that the log no longer has. `read` returns its next bytes."""
+        upload = FileUpload(self._store, runner, owed.row, size=count_stored_bytes(owed.row), read=read)
+        if (file := await upload.run(owed.after, self._compression, self._leads)) is not None:
+            await self._finish_file(replace(file, origin=owed.origin))
+
+    async def _finish_file(self, file: ArchivedFile) -> None:
         await self._write_catalogue_entry(file)
         self._last_success = time.time()
         metrics.ARCHIVE_LAST_SUCCESS_TIMESTAMP.set(self._last_success)

@@ -10,22 +10,29 @@ import time
 from pathlib import Path
 from typing import IO
 
+from kingbus.archive.archived_file import CATALOGUE_OBJECT_KEY_PREFIX
 from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
+from kingbus.archive.pieces import PARTIAL_UPLOADS_KEY_PREFIX
 from kingbus.durable_files import make_directory_durably, open_with_mode_0640, sync_directory
 from kingbus.existence import folder_exists, path_exists
+from kingbus.texts import quote_shell_word
 
 _PARTIAL_FILE_SUFFIX = ".partial"
 _NO_HARD_LINK_ERRNOS = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK})
 """The error numbers with which a file system reports that it cannot create a hard link."""
+_DATA_FOLDERS = (CATALOGUE_OBJECT_KEY_PREFIX, PARTIAL_UPLOADS_KEY_PREFIX)
+"""An archive that has ever held binlog data has one of these."""
 
 
 class DirectoryStore:
     """A `store.Store` that keeps each object as a file below a directory."""
 
-    def __init__(self, path: Path, *, owner: str) -> None:
+    def __init__(self, path: Path, *, owner: str, is_written: bool = False) -> None:
         """Set up an archive in the directory `path`. `owner` is added to the names of temporary `.partial` files, so
-        that two nodes never write to the same temporary file.
+        that two nodes never write to the same temporary file. `is_written` says that the archive has held binlog data,
+        so that a directory without any is taken for a missing mount.
         """
+        self._is_written = is_written
         self._path = path
         self._suffix = f".{owner}{_PARTIAL_FILE_SUFFIX}"
         self._seen: set[str] = set()
@@ -72,6 +79,7 @@ class DirectoryStore:
             # Make the folder group-writable, because nodes that share the archive directory may run as different OS
             # users.
             make_directory_durably(path.parent, mode=0o770)
+            self._is_written |= key.startswith(_DATA_FOLDERS)
             return DirectoryUpload(path, path.with_name(path.name + self._suffix))
         except OSError as error:
             raise _store_error(path, error) from error
@@ -116,6 +124,13 @@ class DirectoryStore:
         """
         if not folder_exists(self._path):
             raise ArchiveStorageError(f"{self._path} does not exist")
+        if self._is_written and not any(folder_exists(self._path_for_key(each)) for each in _DATA_FOLDERS):
+            folder = quote_shell_word(str(self._path_for_key(CATALOGUE_OBJECT_KEY_PREFIX)))
+            raise ArchiveStorageError(
+                f"{self._path} is empty, although the archive has been written",
+                hint="Mount the archive's disk. If the archive is lost for good, begin a new one: run "
+                f"`mkdir -m 770 {folder}` as the node's user, and restart the members.",
+            )
         # Iterate over a copy, because other threads add to the set.
         for prefix in tuple(self._seen):
             if not folder_exists(self._path_for_key(prefix)):

@@ -77,6 +77,11 @@ class EncryptingStore:
         self._was_never_clear = False
         self._origin = origin
 
+    @property
+    def unencrypted(self) -> Store:
+        """The store below, for an object that is no part of the archive."""
+        return self._store
+
     def _list_key_markers(self) -> list[tuple[int, str]]:
         found = map(_KEY_MARKER_PATTERN.fullmatch, self._store.names(ENCRYPTION_KEY_MARKERS_PREFIX))
         return [(int(each[1]), each[2]) for each in found if each is not None]

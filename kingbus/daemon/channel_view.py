@@ -11,6 +11,9 @@ from kingbus.pb.command_pb2 import Advertised, TlsOptions
 from kingbus.replicas.attempts import ReplicaAttachAttempt
 from kingbus.replicas.server.binlog_server import BinlogServer
 from kingbus.retention.departures import ReplicaDisconnect
+from kingbus.servers.connection import SourceConnection
+from kingbus.servers.server_info import SourceInfo
+from kingbus.source.choice.inquiry import SourceLoginParameters
 
 
 class AllChannelsView:
@@ -44,6 +47,10 @@ class AllChannelsView:
         that is unknown. See `BinlogReceiver.last_idle_heartbeat_time`.
         """
         return self._channels().default.receiver.last_idle_heartbeat_time
+
+    async def connect_to_default_source(self, login: SourceLoginParameters) -> tuple[SourceConnection, SourceInfo]:
+        """Log in with the default channel's account. The caller must close the connection."""
+        return await self._channels().default.receiver.inquiry.connect_and_query_info(login)
 
     def read_source_clocks(self) -> list[float]:
         """Return the present Unix time of each source that this node pulls from."""

@@ -105,6 +105,8 @@ PROVEN_TIME_FILE: Final = "proven-time"
 """The file with the last Unix time that the node knew to have passed, against which it checks its clock at a start."""
 ARCHIVE_RECORD_FILE: Final = "archive-seen"
 """The file with the oldest binlog file that the archive must have, so that a loss is noticed after a restart too."""
+ARCHIVE_MEMORY_FILE: Final = "archive-written"
+"""The file that says how far the archive has been written, and which purged binlog files it still lacks."""
 GUARD_DIRECTORY: Final = "guard"
 """The directory in which conf/kubernetes-guard.yaml lets the guard of the same pod keep its files.
 Kubernetes creates the directory, and a node never changes it.
@@ -129,6 +131,7 @@ FILES_CREATED_AS_MEMBER: Final = (
     REPLICA_POSITIONS_FILE,
     PROVEN_TIME_FILE,
     ARCHIVE_RECORD_FILE,
+    ARCHIVE_MEMORY_FILE,
     LOGIN_BARRIER_INDEX_FILE,
     NODE_REMOVED_MARKER_FILE,
     LOST_LOG_MARKER_FILE,

@@ -123,7 +123,7 @@ def _check(installation: Installation, *, asks_bucket: bool) -> tuple[Config, li
         if problems := list(find_startup_problems(config)):
             raise ConfigError(problems)
         if asks_bucket:
-            require_readable_bucket(config)
+            require_usable_bucket(config)
         return config, [*installation.warnings, *find_machine_specific_warnings(config)]
 
 
@@ -157,13 +157,14 @@ def _read_bundle(path: Path | None) -> Bundle:
     return Bundle.read(sys.stdin.buffer, what="standard input")
 
 
-def require_readable_bucket(config: Config) -> None:
-    """Raise SetupError if the archive is a bucket that the node could not list."""
+def require_usable_bucket(config: Config) -> None:
+    """Raise SetupError if the archive is a bucket that the node could not list, or not write to."""
     if config.archive is None or config.archive.location.directory is not None:
         return
     import trio
 
     from kingbus.archive.errors import ArchiveStorageError
+    from kingbus.archive.write_test import write_test_object
     from kingbus.config.credentials import read_credentials
     from kingbus.daemon.startup.archive import create_archive_store
     from kingbus.daemon.startup.options import NodeOptions
@@ -171,13 +172,21 @@ def require_readable_bucket(config: Config) -> None:
 
     options = NodeOptions(config=config, credentials=read_credentials(config, os.environ)[0])
 
-    async def list_bucket() -> None:
+    def use_bucket() -> None:
+        verb = "read"
+        try:
+            store = create_archive_store(options).unencrypted
+            store.names("open/")
+            verb = "write to"
+            write_test_object(store)
+        except ArchiveStorageError as error:
+            raise SetupError(f"this machine cannot {verb} the archive: {error.explain()}") from None
+
+    async def use_in_time() -> None:
         with trio.fail_after(_BUCKET_SECONDS_MAX):
-            await trio.to_thread.run_sync(lambda: create_archive_store(options).names("open/"), abandon_on_cancel=True)
+            await trio.to_thread.run_sync(use_bucket, abandon_on_cancel=True)
 
     try:
-        trio.run(list_bucket)
+        trio.run(use_in_time)
     except trio.TooSlowError:
         raise SetupError(f"the archive {config.archive.to} does not answer") from None
-    except ArchiveStorageError as error:
-        raise SetupError(f"this machine cannot read the archive: {error.explain()}") from None

@@ -2,7 +2,7 @@
 and the thread pools that upload, read and clean up files.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -23,8 +23,10 @@ from kingbus.archive.hangs import HangWatch, WatchedStore
 from kingbus.archive.keep_policy import RetentionLimits
 from kingbus.archive.key_watch import ArchiveKeyFileWatcher
 from kingbus.archive.loss_watch import BUCKET_SURVEY_SECONDS, QUICK_SURVEY_SECONDS, LossWatch
+from kingbus.archive.memory import ArchiveMemory, Remembered
 from kingbus.archive.over_limit import build_over_limit_problem
 from kingbus.archive.reads import ArchiveReaderTracker, ReadTrackingStore
+from kingbus.archive.refetch import Refetcher
 from kingbus.archive.self_check_problems import (
     build_incomplete_backups_problem,
     build_lost_problem,
@@ -33,6 +35,7 @@ from kingbus.archive.self_check_problems import (
 )
 from kingbus.archive.sharing import SharingCheck
 from kingbus.archive.store import Store
+from kingbus.archive.write_test import write_test_object
 from kingbus.config import ArchiveSection
 from kingbus.config.credentials import read_archive_keys
 from kingbus.daemon.cluster_view import ClusterView
@@ -45,7 +48,10 @@ from kingbus.replicas.server.served_properties import ClientVisibleProperties
 from kingbus.retention.protocols import MemberRpcClient
 from kingbus.retention.replica_needs import ARCHIVER_PSEUDO_REPLICA_NAME
 from kingbus.security.secrets import Secret
-from kingbus.storage.layout import ARCHIVE_RECORD_FILE
+from kingbus.servers.connection import SourceConnection
+from kingbus.servers.server_info import SourceInfo
+from kingbus.source.choice.inquiry import SourceLoginParameters
+from kingbus.storage.layout import ARCHIVE_MEMORY_FILE, ARCHIVE_RECORD_FILE
 from kingbus.threads import BlockingCallRunner
 
 MIN_VERSION_FOR_ARCHIVE_ENCRYPTION = 11
@@ -85,7 +91,8 @@ def _open_unencrypted_store(options: NodeOptions, archive: ArchiveSection) -> St
     """Open the store. Each SDK is imported only here, so that no node pays for one that it does not use."""
     location = archive.location
     if location.directory is not None:
-        return DirectoryStore(location.directory, owner=options.config.name)
+        known = Remembered.read(options.config.data_dir / ARCHIVE_MEMORY_FILE, str(location.directory))
+        return DirectoryStore(location.directory, owner=options.config.name, is_written=known.is_written)
     if advice := location.kind.describe_missing_extra():
         raise ArchiveStorageError(advice)
     place: dict[str, Any] = {"bucket": location.bucket, "prefix": location.prefix, "endpoint": archive.endpoint}
@@ -126,11 +133,12 @@ class ArchiveComponents:
         dumped: Callable[[], Iterable[str]],
         proven_time: Callable[[], float],
         data_dir: Path,
+        log_in: Callable[[SourceLoginParameters], Awaitable[tuple[SourceConnection, SourceInfo]]],
     ) -> None:
         """Build the objects that upload to, read, verify and clean up the binlog archive.
 
         The callback `quiet_at` returns when the source server was last known to have nothing more to send. `dumped`
-        returns the binlog files that this node's replicas are currently reading.
+        returns the binlog files that this node's replicas are currently reading. `log_in` connects to the source.
         """
         self._relay = relay
         self._view = view
@@ -151,7 +159,33 @@ class ArchiveComponents:
             quiet_at=quiet_at,
             hangs=hangs,
         )
-        self.reads = ArchiveReaderTracker(store=noted, dumped=dumped, transport=transport, others=view.other_members)
+        self.memory = ArchiveMemory(
+            log=relay,
+            catalogue=self._catalogue,
+            runner=BlockingCallRunner(1, abandoned=True),
+            file=data_dir / ARCHIVE_MEMORY_FILE,
+        )
+        self._spare_runner = BlockingCallRunner(1, abandoned=True)
+        self.refetcher = Refetcher(
+            log=relay,
+            archiver=self.archiver,
+            memory=self.memory,
+            runner=self._spare_runner,
+            leads=view.leads,
+            log_in=log_in,
+            transport=transport,
+            others=view.other_members,
+        )
+        self.archiver.files_to_fetch = self.refetcher.list_due
+        self.archiver.archived_through = lambda: self.memory.now.archived_through
+        self._untested: Store | None = WatchedStore(store.unencrypted, hangs)
+        self.archiver.also |= {"memory": self.memory.step, "refetch": self.refetcher.step, "test": self._test_writing}
+
+        def in_use() -> list[str]:
+            # Until a fetched file has its entry, the cleaner would take its object for a leftover.
+            return [*dumped(), *(each.row.served_name for each in self.refetcher.list_due()[:1])]
+
+        self.reads = ArchiveReaderTracker(store=noted, dumped=in_use, transport=transport, others=view.other_members)
         self.backups = BackupListArchiver(
             log=relay,
             store=watched,
@@ -209,6 +243,12 @@ class ArchiveComponents:
             )
             self.archiver.also["keys"] = self._keys.step
 
+    async def _test_writing(self) -> None:
+        """Write a test object, until that has worked once. So a follower shows that it could not archive."""
+        if self._untested is not None:
+            await self._spare_runner(write_test_object, self._untested)
+            self._untested = None
+
     async def _reload_for_verification(self) -> None:
         """Read the catalogue, and let the status learn soon what the verification finds missing, or finds again."""
         self._losses.hurry()
@@ -230,6 +270,8 @@ class ArchiveComponents:
             yield build_lost_problem(location, len(losses.lost), oldest.row.served_name if oldest else "")
         if losses.unreadable:
             yield build_unreadable_problem(losses.unreadable)
+        if self.refetcher.list_due():
+            return  # Nobody should forget a backup whose files are on their way.
         noted = self._relay.state.backups
         if names := sorted(name for name, backup in losses.incomplete.items() if noted.get(name) == backup):
             yield build_incomplete_backups_problem(names)

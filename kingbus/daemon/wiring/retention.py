@@ -74,6 +74,8 @@ class RetentionComponents:
             hosts=channels.replica_uuids_and_hosts,
             departures=channels.pop_replica_disconnects,
             doubtful_needs=self.replica_memory.list_doubtful_needs,
+            urge_archive=self.archiving.archiver.urge if self.archiving else str,
+            before_purge=self.archiving.memory.note_purge if self.archiving else None,
         )
         self.purger.replicas.save = self.replica_memory.save_if_changed
         self.packer = PackingTask(opened.store, view)
@@ -125,6 +127,7 @@ def _build_archiving(
     if opened.archive is None or section is None:
         return None
     from kingbus.archive.reads import ARCHIVE_READS_RPC_METHOD
+    from kingbus.archive.refetch import OWED_FILES_RPC_METHOD
     from kingbus.archive.sharing import HOLDINGS_RPC_METHOD
     from kingbus.daemon.startup.archive import ArchiveComponents
 
@@ -138,7 +141,9 @@ def _build_archiving(
         dumped=channels.default_channel_files_in_use,
         data_dir=opened.options.config.data_dir,
         proven_time=proven_time,
+        log_in=channels.connect_to_default_source,
     )
     consensus.transport.register(ARCHIVE_READS_RPC_METHOD, archiving.reads.report_files_being_read)
     consensus.transport.register(HOLDINGS_RPC_METHOD, archiving.sharing.answer)
+    consensus.transport.register(OWED_FILES_RPC_METHOD, archiving.refetcher.answer)
     return archiving

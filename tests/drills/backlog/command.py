@@ -2,7 +2,7 @@
 
     scripts/drill backlog --seeds 20 --jobs 2
     scripts/drill backlog --seed 17                          one of them again
-    scripts/drill backlog --form stalled --compare HEAD~9    the times beside those of a commit
+    scripts/drill backlog --form semi-sync --compare HEAD~9  the times beside those of a commit
 
 A seed draws a backlog of 2 to 10 times the reserve, a transaction of up to twice the reserve, the speeds of an S3
 archive and of a replica, a change of leader, and MySQL or MariaDB. The archive must get each of the source's files, and
@@ -12,9 +12,10 @@ In half of the seeds the replica would need minutes, and a fast replica runs bes
 the archive lags, the fast one may be held back 30 s for the slow one and 20 s for the work itself. If the archive
 serves, there are no 30 s for the slow replica, which must get its rows too.
 
-Two other forms have one node and no replica, and time a relay that must not wait for its archive: in `stalled` the
-store stops answering, and in `semi-sync` commits wait behind the backlog. With --compare, each seed runs first with
-that commit, whose faults are shown but not counted. These times are not judged: take them on a quiet machine.
+Two other forms have one node and no replica. Their store stops answering for a while, and must get every file too. In
+`stalled` the relay must wait, and say so. In `semi-sync` commits wait behind the backlog, so the relay must purge, and
+fetch the files again. With --compare, each seed runs first with that commit, whose faults are shown but not counted.
+The times are not judged: take them on a quiet machine.
 """
 
 import argparse

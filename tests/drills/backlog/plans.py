@@ -58,8 +58,8 @@ class Plan:
             return replace(plan, crawls=True, replica_rate=CRAWL_RATE, archive_serves=seed % 8 >= 4)
         if form == "healthy":
             return plan
-        # The other forms are timed. An election would blur the time, and a wait must stand out.
-        return replace(plan, leader_change="none", archive_rate=2 * MIB)
+        # The other forms are timed. An election would blur the time.
+        return replace(plan, leader_change="none")
 
     @property
     def overflow(self) -> str:

@@ -85,8 +85,8 @@ class Round:
                 faults += self._replica_faults(fast, "fast")
                 if fast_seconds > plan.fast_seconds_max:
                     faults.append(f"the fast replica was held back more than {plan.fast_seconds_max:.0f} s")
+            faults += self._archive_faults()
             if replica is not None:
-                faults += self._archive_faults()
                 faults += self._replica_faults(replica, "slow", may_be_cut_off=plan.crawls and not plan.archive_serves)
             self._wait(
                 lambda: all(each.total <= RESERVE for each in disks.look()), "all nodes to be within the reserve"
@@ -134,9 +134,9 @@ class Round:
     def _catch_up(self) -> float:
         """Start the receiver, and return the seconds until the relay has all files."""
         plan, source = self._plan, self._source
-        if plan.form == "stalled":
+        if plan.form != "healthy":
             self._link.hold()
-        elif plan.form == "semi-sync":
+        if plan.form == "semi-sync":
             self._spelling.switch_on(source)
         began = time.monotonic()
         self._start_receiver()
@@ -146,6 +146,10 @@ class Round:
             unsafe = self._spelling.of_source(source, "no_tx")
             assert unsafe == "0", f"{unsafe} commits were not acknowledged"
         files = source.binlog_files()
+        if plan.form == "stalled":
+            self._wait(lambda: self._is_held() or self._has_file(files[-1]), "the relay to wait for the archive")
+        if plan.form != "healthy":
+            self._link.release()
         if plan.leader_change != "none":
             self._wait_for_file(files[int(plan.change_at * len(files))])
             self._change_leader()
@@ -180,12 +184,16 @@ class Round:
         body = {"name": self._cluster.followers()[-1].name}
         self._wait(lambda: leader.request("POST", "/leader/transfer", body).status == 200, "a new leader")
 
-    def _wait_for_file(self, name: str) -> None:
-        def has_file() -> bool:
-            lists = (node.get("/binlog/files") for node in self._cluster)
-            return all(files and files[-1]["name"] >= name for files in lists)
+    def _is_held(self) -> bool:
+        problems = self._cluster.leader().receiver_status().get("problems") or ()
+        return any(each["code"] == "pull-held" for each in problems)
 
-        self._wait(has_file, f"all nodes to have {name}")
+    def _has_file(self, name: str) -> bool:
+        lists = (node.get("/binlog/files") for node in self._cluster)
+        return all(files and files[-1]["name"] >= name for files in lists)
+
+    def _wait_for_file(self, name: str) -> None:
+        self._wait(lambda: self._has_file(name), f"all nodes to have {name}")
 
     def _wait(self, condition: Callable[[], object], what: str) -> None:
         wait_for(

@@ -48,6 +48,11 @@ def test_archive_problems_are_reported_with_working_fixes(world: World, modern: 
         workload.small_transactions(source, 1)
         cluster.wait_for_gtids(source.gtid_executed(), source)
 
+    def restart(**settings: object) -> None:
+        node.stop()
+        node.configure(**settings)
+        node.start()
+
     write_files(3)
     wait_archived(cluster, 3)
     file = max((archive / "files").iterdir())
@@ -70,9 +75,13 @@ def test_archive_problems_are_reported_with_working_fixes(world: World, modern: 
     write_files(2)
     operator.was_told(operator.sees("archive-behind"), "make the archive writable")
     workload.large_transactions(source, 30, row_bytes=128 << 10)  # more than the reserve
+    seen = operator.sees("pull-held", severity="degraded")
+    assert "remove the section `archive`" in seen.advice
+    restart(archive=None)
     write_files(1)
     archive.unlink()
     unmounted.rename(archive)
+    restart(archive={"to": str(archive)})
     operator.sees_no_more("archive-behind", seconds=120)
 
     seen = operator.sees("archive-gap")

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from kingbus import config
-from kingbus.cli.setup.install import require_readable_bucket
+from kingbus.cli.setup.install import require_usable_bucket
 from kingbus.procedures.setup.folder import bundle as names
 from kingbus.procedures.setup.folder.bundle import Bundle
 from kingbus.procedures.setup.folder.site import SetupError
@@ -229,10 +229,11 @@ def test_a_bucket_that_refuses_the_key_is_noticed(tmp_path: Path) -> None:
         archive |= {"access-key-file": str(access), "secret-key-file": str(secret)}
         node = {"name": "n1", "peer-url": "http://127.0.0.1:9590", "data-dir": str(tmp_path)}
         settings = config.parse({**node, "archive": archive})
-        require_readable_bucket(settings)
+        require_usable_bucket(settings)
+        assert not [each for each in store.bucket.rglob("*") if each.is_file()]
         secret.write_text("another-secret")
         with pytest.raises(SetupError, match="cannot read the archive"):
-            require_readable_bucket(settings)
+            require_usable_bucket(settings)
 
 
 def test_a_database_unit_that_could_outlast_the_node_is_named(bundle: Bundle, root: Path) -> None:

@@ -343,7 +343,7 @@ def test_directory_store_raises_store_error_after_its_volume_is_unmounted(tmp_pa
         lambda: store.size("catalogue/1.json"),
         lambda: store.put("files/2", b"two"),
     ):
-        with pytest.raises(ArchiveStorageError, match="no longer there"):
+        with pytest.raises(ArchiveStorageError, match="is empty, although the archive has been written"):
             call()
     assert list((tmp_path / "mounted").iterdir()) == []
     (tmp_path / "mounted").rmdir()
