@@ -539,7 +539,8 @@ groups:
       summary: '{{ $labels.job }}: {{ if eq $labels.code "source-lag" }}the relay is more than a minute
         behind the source{{ end }}{{ if eq $labels.code "pull-slowed" }}the relay pulls more slowly, so
         that no purge overtakes the archive or a replica{{ end }}{{ if eq $labels.code "pull-held" }}the
-        relay is more than 30 s behind the source, and waits for the archive{{ end }}'
+        relay waits for the archive, which takes no files or keeps it more than 30 s behind the source{{
+        end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusSourcePurgesSoon
     expr: |-
