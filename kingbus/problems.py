@@ -760,7 +760,7 @@ class ProblemCode(StrEnum):
     )
     PULL_HELD = "pull-held", ProblemKind(
         "degraded", PrometheusAlertRule("KingbusRelayLags", "5m"),
-        "the relay is more than 30 s behind the source, and waits for the archive",
+        "the relay waits for the archive, which takes no files or keeps it more than 30 s behind the source",
         "wait while the archive catches up, or raise reserve-data-size",
         "wait while the archive catches up: `kingbus status --watch`. A failover would now lose what the relay lacks. "
         "To end the wait, raise reserve-data-size on every member, or speed up the link to the archive",
@@ -1242,7 +1242,7 @@ class ProblemCode(StrEnum):
         "make the archive writable",
         "make the archive writable: missing files are then written automatically; `kingbus archive status` shows the "
         "progress",
-        "files may be purged before they are archived",
+        "once the reserve is full, the relay waits for the archive, and readers get nothing new",
     )
     ARCHIVE_CLEAR = "archive-clear", ProblemKind(
         "warning", _ARCHIVE_ENCRYPTION_ALERT,
@@ -1260,7 +1260,7 @@ class ProblemCode(StrEnum):
         "copy the file in archive.encrypt.key-file from a member that has the key",
         "copy the file in archive.encrypt.key-file from a member that has the key: it is read within a minute. If the "
         "setting is missing, add it and restart the member",
-        "while this member is the leader, binlog files may be purged before they are archived",
+        "while this member is the leader, it archives nothing, and stops pulling once the reserve is full",
     )
     ARCHIVE_GAP = "archive-gap", ProblemKind(
         "warning", _ARCHIVE_INCOMPLETE_ALERT,
@@ -1268,7 +1268,7 @@ class ProblemCode(StrEnum):
         "make a new backup, and register it with kingbus backup note",
         "make a new backup, as older ones cannot be brought past the gap, and register it: `kingbus backup note "
         "after-gap --backup FILE`. This warning also ends once the files before the gap are deleted (archive.keep)",
-        cause="the missing binlog files were purged before they were archived",
+        cause="the missing binlog files were purged before they were archived, and cannot be fetched from the source",
     )
     ARCHIVE_NOT_SHARED = "archive-not-shared", ProblemKind(
         "warning", _ARCHIVE_INCOMPLETE_ALERT,

@@ -22,7 +22,6 @@
 | `mariadb_order`, `mariadb_domains` | the order of a MariaDB domain, in a log and in a stream |
 | `semi_sync` | semi-sync headers and acknowledgements |
 | `event_starts` | whether an event begins at a position of a server's file |
-| `write_mark` | how much a server has written between two polls |
 | `arrays` | the type of arrays with a number for each event |
 | `errors` | the errors of events and of a source's stream |
 """
