@@ -27,7 +27,8 @@ class Finding(Enum):
     """An event begins there, or the file ends there."""
     NO_EVENT = auto()
     """The position is inside an event, or the server has not got that far."""
-    NO_FILE = auto()
+    NOT_SHOWN = auto()
+    """The server lacks the file, or no longer sends it, as MySQL does with events from before it had GTIDs."""
     UNKNOWN = auto()
 
 
@@ -92,8 +93,8 @@ class EventStartScan:
 
     def _take_packet(self, payload: bytes) -> None:
         if payload[0] == _ERROR:
-            is_absent = self._crc_bytes is None and int.from_bytes(payload[1:3], "little") == _ER_FATAL_BINLOG
-            self.finding = Finding.NO_FILE if is_absent else Finding.UNKNOWN
+            is_final = int.from_bytes(payload[1:3], "little") == _ER_FATAL_BINLOG
+            self.finding = Finding.NOT_SHOWN if is_final else Finding.UNKNOWN
         elif payload[0] == _END_OF_LOG:
             self._finish()
         else:

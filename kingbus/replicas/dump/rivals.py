@@ -46,9 +46,9 @@ async def _judge_namesake(
     is_held = file is not None and _has_position(file, position)
     if file is not None and is_held and not await is_event_start(log, file, position):
         return None
-    if not namesake.is_at_source:
-        return refusal
-    sight = await look(namesake.epoch, namesake.name, position)
+    sight = (
+        await look(namesake.epoch, namesake.name, position) if namesake.is_at_source else SourceSight(Finding.NOT_SHOWN)
+    )
     if await _has_same_meaning(log, begin, sight):
         return None
     if is_held or sight.finding is Finding.EVENT:
@@ -57,7 +57,8 @@ async def _judge_namesake(
         return None
     if sight.finding is Finding.UNKNOWN:
         return refused(errors.unchecked_offset_error(refusal))
-    # The source has purged the file, or has yet to begin it. Of a purged file only the head's positions are known.
+    # Every file has a head, so such a position was that server's too. Any other would be so only by chance, and to
+    # refuse it would stop every reader that was away during the change.
     return refusal if not namesake.is_to_come and is_in_head(begin.file, position) else None
 
 

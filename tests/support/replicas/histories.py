@@ -129,7 +129,7 @@ class History:
         assert epoch == self._epoch
         file = next((each for each in self.source.files if each.name == name), None)
         if file is None:
-            return SourceSight(Finding.NO_FILE)
+            return SourceSight(Finding.NOT_SHOWN)
         is_start = position in {file.end, *(event.start for event in file.events)}
         origin = EventHeader.decode(file.events[0].data).timestamp, file.server_id
         return SourceSight(Finding.EVENT if is_start else Finding.NO_EVENT, origin, file.previous)

@@ -85,6 +85,9 @@ def some_request(feed: Feed, data: st.DataObject, end: BinlogStopPosition | None
     ends = [event.start for event in events] + [feed.node.relay.state.files[at].end_position]
     if end is not None and name == end.file:
         ends = [position for position in ends if position <= end.position]
+    # A source's own name for the file may mean another server's too.
+    row = feed.node.relay.state.files[at]
+    name = f"e{row.epoch}-{name}" if name == row.name else name
     return by_position(name, data.draw(st.sampled_from(ends)), end=end)
 
 

@@ -41,8 +41,8 @@ def test_a_second_scan_begins_after_the_large_event_that_the_first_has_passed() 
     assert (again.start, again.finding) == (file.events[-1].start, Finding.NO_EVENT)
 
 
-@pytest.mark.parametrize(("code", "finding"), [(1236, Finding.NO_FILE), (1227, Finding.UNKNOWN)])
-def test_only_error_1236_says_that_the_server_lacks_the_file(code: int, finding: Finding) -> None:
+@pytest.mark.parametrize(("code", "finding"), [(1236, Finding.NOT_SHOWN), (1227, Finding.UNKNOWN)])
+def test_only_error_1236_says_that_the_server_will_never_show_the_file(code: int, finding: Finding) -> None:
     scan = EventStartScan(ScannedFile(), 4)
     scan.feed(b"\x09\0\0\1\xff" + code.to_bytes(2, "little") + b"#HY000")
     assert scan.finding is finding

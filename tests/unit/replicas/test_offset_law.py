@@ -19,7 +19,7 @@ from kingbus.replicas.dump.request import DumpRequest
 from kingbus.state.gaps import follows_accepted_gap
 from tests.support.relay_logs import GTID, ROTATE, XID
 from tests.support.relay_node import HEARTBEATS, Replica, by_position
-from tests.support.replicas.histories import History, Offset
+from tests.support.replicas.histories import History, Offset, Server
 
 histories = given(st.integers(0, 1 << 32), st.integers(1, 9))
 many = settings(max_examples=60, derandomize=True, deadline=None)
@@ -121,6 +121,8 @@ def test_position_of_a_source_leads_to_what_follows_it_or_is_refused(seed: int, 
     state = history.node.relay.state
     for server in history.servers:
         for offset in server.offsets:
+            if is_indistinguishable(history, server, offset):
+                continue
             replica = check(history, connector(history, offset.name, offset.position), offset.before)
             if replica.refusal is None or server not in (history.servers[0], history.source):
                 continue
@@ -134,6 +136,18 @@ def test_position_of_a_source_leads_to_what_follows_it_or_is_refused(seed: int, 
 def is_skipped(history: History, name: str, offset: Offset) -> bool:
     file = history.node.relay.state.find_file_by_name(name)
     return file is not None and any(offset.position <= gap.start for gap in file.gaps)
+
+
+def is_indistinguishable(history: History, server: Server, offset: Offset) -> bool:
+    """Return whether neither the relay nor its source can show that part of the file, as docs/limits.md says."""
+    state = history.node.relay.state
+    file = state.find_file_by_name(offset.name)
+    if file is None or offset.is_in_head or server is history.source:
+        return False
+    own = [each for each in state.files if each.name == offset.name and history.sources[each.epoch] is server]
+    own = [each for each in own if offset.position <= each.end_position]
+    has_it = any(not any(gap.start < offset.position < gap.end for gap in each.gaps) for each in own)
+    return history.sources[file.epoch] is not server and not has_it
 
 
 @many

@@ -168,10 +168,10 @@ async def test_start_of_a_file_that_the_former_source_announced_is_not_taken_for
     [
         (1, False, Finding.EVENT, 1236),
         (1, False, Finding.NO_EVENT, None),
-        (1, False, Finding.NO_FILE, None),
+        (1, False, Finding.NOT_SHOWN, None),
         (1, False, Finding.UNKNOWN, 1105),
-        (1, True, Finding.NO_FILE, 1236),
-        (5, True, Finding.NO_FILE, None),
+        (1, True, Finding.NOT_SHOWN, 1236),
+        (5, True, Finding.NOT_SHOWN, None),
         (5, True, Finding.EVENT, 1236),
     ],
 )
