@@ -1,6 +1,7 @@
 """Starts dumps at offsets that the relay or a primary has given out, and judges the orders that they bring."""
 
 import itertools
+import re
 import struct
 import uuid
 from collections.abc import Mapping
@@ -18,10 +19,14 @@ from tests.support.raw_reader import encode_gtid_set
 
 _NON_BLOCKING = 1
 _SERVER_IDS = itertools.count(100_000)
-"""Each dump is that of a new reader, of which the relay can remember nothing."""
 _REPLICAS_ATTRIBUTES = {"_client_name": "libmysql", "program_name": "mysqld", "_client_role": "binary_log_listener"}
 _WRITE_ROWS = 30
 _REFUSED = 1236
+
+
+def find_relays_name(error: str) -> str:
+    """Return the file that the last such error in `error` names for an offset from the relay, or ""."""
+    return ["", *re.findall(r"from the relay, use the name \\?'([^'\\]+)", error)][-1]
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,7 +62,7 @@ class Trial:
     def judge_relays(self, offset: Offset, *, is_ambiguous: bool) -> str:
         """Return the violation at an offset from the relay's stream, or "".
 
-        Only a gap may stop it. If another primary has taken over, the relay cannot know whose file a new reader
+        Only a gap may stop it. If another primary has taken over, the relay cannot know whose file the reader
         means, and its error may give another name instead.
         """
         got, error = self._dump(offset)
