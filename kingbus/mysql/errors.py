@@ -584,6 +584,11 @@ def reconnect_for_checksums_error() -> MySQLError:
     return MySQLError(2013, "HY000", "The source has switched binlog_checksum on since this dump began; connect again")
 
 
+def reconnect_after_copy_error() -> MySQLError:
+    """Build error 1105 for a relay of this relay, which learns of a left-out copy only when it connects."""
+    return internal_error("A copy was left out since this dump began; connect again")
+
+
 def reconnect_after_accepted_loss_error() -> MySQLError:
     """Build MySQL error 1105, which makes a replica reconnect, when an operator accepts the loss of some transactions
     while the replica is streaming. The replica then sends its current GTID set, which shows whether it already has

@@ -58,6 +58,7 @@ class SystemVariableValueProvider(Protocol):
     def gtid_purged(self) -> str: ...
     def waived_gtids(self) -> str: ...
     def gtids_by_position(self) -> str: ...
+    def copies(self) -> str: ...
     def variable(self, name: str) -> CellValue: ...
 
 
@@ -222,6 +223,9 @@ SYSTEM_VARIABLE_DEFINITIONS: Final[Mapping[str, SystemVariableDefinition]] = {
     "innodb_lock_wait_timeout": _session(50),
     "innodb_read_only": _define_constant_variable("ON"),
     "interactive_timeout": _session(28800),
+    "kingbus_copies": _restrict_variable_to_mysql(
+        _define_relay_computed_variable(lambda properties: properties.copies())
+    ),
     "kingbus_gtids_by_position": _restrict_variable_to_mysql(
         _define_relay_computed_variable(lambda properties: properties.gtids_by_position())
     ),

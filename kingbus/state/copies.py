@@ -17,6 +17,17 @@ class Copy(NamedTuple):
     originals: GtidSet
 
 
+def format_copies(copies: Sequence[Copy]) -> str:
+    """Return the value of `@@kingbus_copies`, from which a relay of this relay learns them."""
+    return ";".join(f"{each.own}={each.originals}" for each in copies)
+
+
+def parse_copies(text: str) -> tuple[Copy, ...]:
+    """Parse what `format_copies` returns. Raises MalformedGtidSetError."""
+    pairs = (each.partition("=") for each in text.split(";") if each)
+    return tuple(Copy(GtidSet.parse(own), GtidSet.parse(originals)) for own, _, originals in pairs)
+
+
 class StateWithCopies(Protocol):
     @property
     def accepted_lost_gtids(self) -> GtidSet: ...

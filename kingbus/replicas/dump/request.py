@@ -105,20 +105,20 @@ class DumpRequest:
         A download of whole files names the relay's, and so does a recovery. Another relay compares the files itself.
         """
         wants_file = self._is_download and self.position == FIRST_EVENT_POSITION
-        is_kingbus = self._is_relay or self.program is ClientProgram.KINGBUS
+        is_kingbus = self.is_relay or self.program is ClientProgram.KINGBUS
         return not (wants_file or self.gtid_set or is_kingbus) and self.end is None
 
     @property
     def is_library(self) -> bool:
         """Whether the client is a connector, whatever its user. Its GTID set may begin with the first it saw."""
-        return not (self._is_download or self.is_server or self._is_relay) and self.end is None
+        return not (self._is_download or self.is_server or self.is_relay) and self.end is None
 
     @property
     def _is_download(self) -> bool:
         return not self.server_id or self.program is ClientProgram.MYSQLBINLOG
 
     @property
-    def _is_relay(self) -> bool:
+    def is_relay(self) -> bool:
         return self.replica_uuid[14:15] == "5"
 
     @property
@@ -129,7 +129,7 @@ class DumpRequest:
         Only MySQL replicas that use file and position do so. They are recognized by their server UUID: MariaDB replicas
         send none, and other kingbus relays send a version 5 UUID.
         """
-        return self.kind == "position" and bool(self.replica_uuid[14:15]) and not self._is_relay
+        return self.kind == "position" and bool(self.replica_uuid[14:15]) and not self.is_relay
 
     def get_shown_name(self, file: FileRow) -> str:
         """Return the name under which this client sees `file`."""
@@ -151,7 +151,7 @@ class DumpRequest:
     @property
     def _applied_gtids(self) -> GtidSet:
         """The set that shows whether the reader was made from a copy. Another relay names what it has only waived."""
-        return self.gtid_set if isinstance(self.gtid_set, GtidSet) and not self._is_relay else GtidSet()
+        return self.gtid_set if isinstance(self.gtid_set, GtidSet) and not self.is_relay else GtidSet()
 
     def gtids_to_skip(self, given_up: GtidSet) -> ReplicaGtids | None:
         """Return the GTIDs that must not be sent to this replica: those that it already has, and `given_up`, which an

@@ -45,6 +45,7 @@ from kingbus.sql.queries import BinlogEventPages, BinlogEventRow
 from kingbus.sql.replica_status import ReplicaStatusValues
 from kingbus.sql.source_list import ReplicaFailoverNode
 from kingbus.state.by_position import gtids_by_position
+from kingbus.state.copies import format_copies
 from kingbus.state.identity import derive_server_identity
 from kingbus.state.relay_state import RelayState
 from kingbus.state.rising_names import MonotonicFileNames, UnchangedFileNames
@@ -423,6 +424,10 @@ class ClientVisibleProperties(ClusterServerIdentity):
         """Return the GTIDs that no reader needs, so that a relay of this relay goes on without them too."""
         state = self._state()
         return str(state.waived_gtids.union(state.harmless_given_up_gtids))
+
+    def copies(self) -> str:
+        """Return the copies that were left out, so that a relay of this relay serves the same replicas."""
+        return format_copies(self._state().copies)
 
     def gtids_by_position(self) -> str:
         """Return the GTIDs that the relay received before it changed to GTIDs, and that a reader by GTID must have."""

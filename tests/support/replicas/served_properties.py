@@ -148,6 +148,9 @@ class MemorySource:
     def gtid_purged(self) -> str:
         return self.purged
 
+    def copies(self) -> str:
+        return ""
+
     def gtids_by_position(self) -> str:
         return ""
 
