@@ -56,6 +56,7 @@ from kingbus.servers.server_info import (
 )
 from kingbus.servers.wire.driver_errors import translate_pymysql_error
 from kingbus.sql.system_variables import VARIABLES_READ_FROM_SOURCE
+from kingbus.state.copies import parse_copies
 from kingbus.state.identity import derive_galera_node_identity, derive_server_identity
 from kingbus.texts import quote_sql_string
 
@@ -128,6 +129,7 @@ _MARIADB_GTID_SETS: Final = ("BINLOG_GTID_POS('', 4)", "@@GLOBAL.GTID_BINLOG_STA
 _CLOCK: Final = "UNIX_TIMESTAMP()"
 _FRESH_POLL_SECONDS: Final = 0.5
 _WAIVED_VARIABLE: Final = "kingbus_waived_gtids"
+_COPIES_VARIABLE: Final = "kingbus_copies"
 _BY_POSITION_VARIABLE: Final = "kingbus_gtids_by_position"
 _MARIADB_FACTS: Final = ("@@GLOBAL.GTID_SLAVE_POS",)
 
@@ -233,13 +235,13 @@ class SourceQueries(ServerQueries):
         executed, purged, owned = GtidSet(), GtidSet(), GtidSet()
         if gtid_mode.upper() == "ON" and not is_mariadb:
             executed, purged, owned = self.gtid_sets()
-        of_relay = _WAIVED_VARIABLE, _BY_POSITION_VARIABLE
+        of_relay = _WAIVED_VARIABLE, _BY_POSITION_VARIABLE, _COPIES_VARIABLE
         shown = self._read_global_variables(
             (*_SETTING_VARIABLES, *_PLACE_VARIABLES, _GROUP_NAME_VARIABLE, _ENGINE_VARIABLE, *of_relay)
         )
         settings = self._complete_settings(shown)
         # SHOW VARIABLES cuts long values.
-        waived, by_position = (
+        waived, by_position, copies = (
             self._query_single_value(f"SELECT @@GLOBAL.{name}") if shown.get(name) else "" for name in of_relay
         )
         info = SourceInfo(
@@ -255,6 +257,7 @@ class SourceQueries(ServerQueries):
             gtid_owned=owned,
             waived_gtids=GtidSet.parse(waived) if _WAIVED_VARIABLE in shown else None,
             gtids_by_position=GtidSet.parse(by_position),
+            copies=parse_copies(copies),
             account=self._read_account(),
             host_port_and_datadir=_format_place(shown),
             group_name="" if is_mariadb else self._read_group_replication_name().lower(),

@@ -13,6 +13,7 @@ from kingbus.pb.command_pb2 import ReceiverSession
 from kingbus.servers.disk_counters import DiskCounters
 from kingbus.servers.group import ReplicationGroup
 from kingbus.servers.semi_sync import SemiSyncState
+from kingbus.state.copies import Copy
 
 DEFAULT_SOURCE_TIMEOUT_SECONDS: Final = 60
 """The timeout for each step of the login and for each answer, unless `connect-timeout` is set. It equals the default of
@@ -102,6 +103,8 @@ class SourceInfo:
     """If the source is a relay, the transactions that it has waived. None for a database server."""
     gtids_by_position: GtidSet = field(default_factory=GtidSet)
     """If the source is a relay, what it received before it changed to GTIDs. It refuses a reader that lacks any."""
+    copies: tuple[Copy, ...] = ()
+    """If the source is a relay, the copies that it has left out."""
     checksum: str
     """The source's binlog checksum algorithm: CRC32 or NONE."""
     clock: int

@@ -537,6 +537,7 @@ class ReplicationSessionRunner:
         )
         self.retry.has_lost_place = False
         known = examined.relay_source_state
+        await self._records.learn_copies(info.copies)
         await self._records.waive(find_gtids_to_waive(known, info), harmless=known.own_transactions.harmless)
         await self._records.record_waiver_time(known, info)
         self._inquiry.binlog_size = info.max_binlog_size

@@ -202,6 +202,7 @@ class _BinlogDumpSender:
         visible = relay.state.visible
         # Remember the newest binlog file and Raft log index at the time the replica connected, to recognize
         # transactions that arrive later.
+        self._copies_at_start = len(relay.state.copies)
         self._newest = visible.file, visible.index
         # Small Raft log entries are normally merged into larger reads. Entries up to this index are read one by one
         # instead, because the replica's stream may have to stop among them.
@@ -502,6 +503,8 @@ class _BinlogDumpSender:
         session.update_gtid_positions_for_file(file, self._relay.state)
         is_new = file.ordinal > self._newest[0]
         refusal = session.error_for_gap_before_file(file, is_new=is_new)
+        if refusal is None and self._request.is_relay and len(self._relay.state.copies) > self._copies_at_start:
+            refusal = refused(errors.reconnect_after_copy_error())
         if refusal is not None:
             await self._out.flush()
             raise refusal

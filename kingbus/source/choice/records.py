@@ -5,7 +5,7 @@ While some node runs a kingbus version too old for these records, the leader kee
 leader infers the source from the last replication connection.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -39,6 +39,7 @@ from kingbus.state.choice import (
     update_source_for_new_config,
 )
 from kingbus.state.command import (
+    MIN_VERSION_FOR_COPIES,
     MIN_VERSION_FOR_GUARD_FAILURES,
     MIN_VERSION_FOR_HARMLESS_GTIDS,
     MIN_VERSION_FOR_INSTANCE_LIST,
@@ -331,6 +332,13 @@ class SourceChoiceStore:
     def can_waive(self) -> bool:
         """Whether every node can let readers go on without a new source's own transactions."""
         return self.lowest_version() >= MIN_VERSION_FOR_WAIVED_GTIDS
+
+    async def learn_copies(self, copies: Sequence[Copy]) -> None:
+        """Record the copies of a relay that is the source, before their transactions are waived here too."""
+        for copy in copies if self.lowest_version() >= MIN_VERSION_FOR_COPIES else ():
+            choice = self._relay.state.choice
+            if choice is not None and all(each.own != copy.own.encode() for each in choice.copies):
+                await self.record_copy(copy)
 
     async def record_copy(self, copy: Copy) -> bool:
         """Record a copy that is about to be waived. Return whether that took a revision of the source's record."""

@@ -425,6 +425,7 @@ def test_copy_that_is_left_out_serves_each_row_once(world: World, modern: Instal
     old, new = primary(world, modern), world.server(modern, "new", server_id=2)
     workload.make_tables(new)
     _, node = relay(world, old)
+    lower = relay_of_relay(world, node, "lower").nodes[0]
     replica, away, early = (world.server(modern, f"replica{number}", server_id=number) for number in (3, 4, 5))
     attach(replica, node)
     attach(away, node)
@@ -453,12 +454,14 @@ def test_copy_that_is_left_out_serves_each_row_once(world: World, modern: Instal
         wait_same_rows(new, each)
 
     # This one now stands for a backup of the new server, which has the rows under that server's GTIDs only.
-    for statement in ("STOP REPLICA", "RESET REPLICA", _reset_gtids(early)):
-        early.execute(statement)
-    early.execute(f"SET GLOBAL gtid_purged = '{new.gtid_executed()}'")
-    early.execute("START REPLICA")
-    new.execute("INSERT INTO shop.t1 VALUES (2)")
-    wait_same_rows(new, early)
+    for number, upper in enumerate((node, lower), 2):
+        wait_for(lambda: new.server_uuid() in lower.receiver_status()["executed_gtid_set"], what="the further relay")
+        for statement in ("STOP REPLICA", "RESET REPLICA", _reset_gtids(early)):
+            early.execute(statement)
+        early.execute(f"SET GLOBAL gtid_purged = '{new.gtid_executed()}'")
+        attach(early, upper)
+        new.execute(f"INSERT INTO shop.t1 VALUES ({number})")
+        wait_same_rows(new, early)
 
 
 @pytest.mark.thorough
