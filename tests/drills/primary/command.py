@@ -50,12 +50,10 @@ snapshot through the relay, and are judged again.
 
 After some events, dumps are started at stored offsets, and must bring exactly the later orders. The primaries give out
 GTID sets and positions around the beginnings of their files, also before the relay's start; the relay may refuse
-those. python-mysql-replication stores each position that it passes. The relay may refuse such a position to a new
-reader only if another primary has taken over, and its error must then name the file at which the reader can go on.
-Position 4 of the relay's first file is not tried, because a new reader asks for the whole log by it. Nor are
-two kinds of green's offsets that look like a new reader's: with GTIDs a replica's position 4 of a file from before the
-switch, and a connector's position in the head of a file that is named like the relay's oldest. The end of a file that
-green closed as a replica is left out if, by chance, an event begins there in a former primary's file of that name.
+those. python-mysql-replication stores each position that it passes. The relay may refuse such a position only if
+another primary has taken over, and its error must then name the file at which the reader can go on. The replica and
+python-mysql-replication follow that advice too. The end of a file that green closed as a replica and may no longer
+show is left out if, by chance, an event begins there in a former primary's file of that name.
 
 After a violation, `operator.log` among the logs has all that the operator ran and read.
 """

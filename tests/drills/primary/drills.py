@@ -48,13 +48,10 @@ class Drill:
             self._writers.mark()
             provider.begin_file("before the relay's start")
             self._writers.mark()
-        self._whole_log = (provider.primary.binlog_position()[0], 4) if life.starts_now else None
-        """The offset by which a new reader asks for all that the relay has, so that no primary's can be told by it."""
-        self._like_new_replicas: set[Offset] = set()
-        self._like_new_connectors: set[Offset] = set()
-        """Green's offsets that a new reader of that kind may ask for too. docs/limits.md names them."""
         self._in_shared_files: set[Offset] = set()
         """The ends of files that green closed as a replica, and whose names a former primary has used too."""
+        self._shown_by_primary: set[Offset] = set()
+        """Green's offsets, until another event may have replaced it, or has let it refuse its files without GTIDs."""
         self._cluster = world.cluster()
         options = {"mode": "gtid" if self._has_gtids else "position", "start_from": "now" if life.starts_now else ""}
         self._cluster.start_receiver(provider.primary, port=provider.endpoint.port, **options)
@@ -137,7 +134,7 @@ class Drill:
 
     def _happen(self, event: Event) -> str:
         """Let the provider act, and return any place that it publishes."""
-        provider = self._provider
+        provider, self._shown_by_primary = self._provider, set()
         if event.kind is Kind.SWITCH:
             if event.brings_gtids:
                 databases.raise_gtid_mode(self._list_replicas(), "ON_PERMISSIVE")
@@ -146,7 +143,8 @@ class Drill:
                 databases.WIDEN_KEYS if Trait.WIDE_KEYS in event.traits else [databases.ADD_COLUMN]
             )
             published, self._gap = provider.switch(event, self)
-            self._note_limits(provider.offsets[known:], listed, has_gtids=event.has_gtids_at_takeover)
+            self._note_shared_files(provider.offsets[known:], listed)
+            self._shown_by_primary = set() if event.brings_gtids else set(provider.offsets[known:])
             return published
         if event.kind is Kind.COPY:
             published, self._gap = provider.replace_by_copy(event, self)
@@ -164,16 +162,9 @@ class Drill:
             provider.reboot(event, self, self._operator.look)
         return ""
 
-    def _note_limits(self, greens: Sequence[Offset], listed: Sequence[str], *, has_gtids: bool) -> None:
-        """Note the offsets from before green took over that look like a new reader's. `listed` are the older files."""
+    def _note_shared_files(self, greens: Sequence[Offset], listed: Sequence[str]) -> None:
+        """Note the offsets from before green took over that lie in a name among the older files, `listed`."""
         for start in (each for each in greens if each.position == 4):
-            if start.file == listed[0]:
-                # The offsets in a file's head have the same orders before them.
-                self._like_new_connectors |= {
-                    each for each in greens if (each.file, each.had) == (start.file, start.had)
-                }
-            elif has_gtids and start.file not in listed:
-                self._like_new_replicas.add(start)
             self._in_shared_files |= {each for each in greens if each.file in listed and each.file < start.file}
 
     def _finish_switch(self, event: Event) -> None:
@@ -304,21 +295,17 @@ class Drill:
         provider, reader = self._provider, self._readers.get(PYTHON)
         own = Trial(self._cluster.leader(), self._login, databases.read_orders(provider.primary), self._gap)
         replicas = replace(own, login={"user": LISTENER_USER, "password": LISTENER_PASSWORD}, is_replica=True)
-        # The relay may take two dumps of one user for one connector's. So these have a new user, and come one by one.
-        moved = replace(own, login=accounts.create_at_relay(self._cluster, name=f"moved{next(self._numbers)}"))
-        # If an event of the former primary begins there by chance, the reader gets that file, as docs/limits.md says.
-        alike = {each for each in self._in_shared_files if each.position in _list_positions(own.node, each.file)}
-        given = [each for each in provider.offsets if (each.file, each.position) != self._whole_log]
-        given = [each for each in given if each not in alike]
+        # If green can no longer show the file, nothing tells that it had an event there too, as docs/limits.md says.
+        shown = {each for each in self._shown_by_primary if each.file in provider.primary.binlog_files()}
+        unseen = self._in_shared_files - shown
+        alike = {each for each in unseen if each.position in _list_positions(own.node, each.file)}
+        given = [each for each in provider.offsets if each not in alike]
         stored = reader.list_offsets() if isinstance(reader, Connector) else []
         # Before a node refuses an offset, it waits to see whether it is merely behind.
         with ThreadPoolExecutor(_DUMPS_AT_ONCE) as pool:
-            pending = [
-                pool.submit(replicas.judge_primarys, each) for each in given if each not in self._like_new_replicas
-            ]
+            pending = [pool.submit(trial.judge_primarys, each) for trial in (replicas, own) for each in given]
             pending += [pool.submit(own.judge_relays, offset, is_ambiguous=is_replaced) for offset in stored]
-            verdicts = [moved.judge_primarys(each) for each in given if each not in self._like_new_connectors]
-            verdicts += [each.result() for each in pending]
+            verdicts = [each.result() for each in pending]
         self.counts[OFFSETS] += len(verdicts)
         if faults := list(filter(None, verdicts)):
             self._operator.note("\n".join(faults))

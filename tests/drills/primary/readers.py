@@ -11,7 +11,7 @@ from tests.drills.cdc.consumers import RESTARTS_MAX, Consumer
 from tests.drills.primary import databases, judges, tables
 from tests.drills.primary.judges import Holding
 from tests.drills.primary.lives import DEBEZIUM, FILTERED, ONLY_TABLES, PYTHON
-from tests.drills.primary.offsets import Offset
+from tests.drills.primary.offsets import Offset, find_relays_name
 from tests.drills.primary.tables import OLD_ORDERS, ORDERS, PAYMENTS, Table
 from tests.drills.primary.writers import find_orders, note_of
 from tests.support.passwords import LISTENER_PASSWORD, LISTENER_USER
@@ -78,6 +78,7 @@ class Connector(Consumer):
         self.name = name
         self._wanted = wanted
         self._has_snapshot = place is None
+        self._read_log_characters = 0
         self._repeatable: list[int] = []
         self._changes_before_recovery = 0
         if place:
@@ -100,7 +101,9 @@ class Connector(Consumer):
         elif stored[-1].gtids:
             self.restart(mode="gtid", gtids=stored[-1].gtids)
         else:
-            self.restart(mode="position", file=stored[-1].place[0], position=stored[-1].place[1])
+            log = self._log.read_text(errors="replace")
+            named, self._read_log_characters = find_relays_name(log[self._read_log_characters :]), len(log)
+            self.restart(mode="position", file=named or stored[-1].place[0], position=stored[-1].place[1])
 
     def stop(self, last: int = 0) -> None:
         self.kill()
@@ -119,8 +122,9 @@ class Connector(Consumer):
         return self.has(note_of(mark))
 
     def find_error(self) -> str:
-        found = _FATAL.search(self._log.read_text(errors="replace"))
-        return found[0] if found else ""
+        found = _FATAL.findall(self._log.read_text(errors="replace"))
+        # `supervise` follows the advice for an offset with two meanings.
+        return next((each for each in found if self.name == DEBEZIUM or not find_relays_name(each)), "")
 
     def read_holding(self) -> Holding:
         with self._lock:
@@ -174,6 +178,11 @@ class Replica:
         if self._is_stopped:
             self._is_stopped = False
             self.server.start_replica()
+        elif name := find_relays_name(self._read_error()):
+            position = self.server.replica_status()["Exec_Source_Log_Pos"]
+            self.server.stop_replica()
+            self.server.change_source(auto_position=False, file=name, position=position, **self._source)
+            self.server.start_replica()
 
     def stop(self, last: int = 0) -> None:
         self._is_stopped = True
@@ -186,6 +195,10 @@ class Replica:
         return databases.has_row(self.server, mark)
 
     def find_error(self) -> str:
+        # `supervise` follows the advice for an offset with two meanings.
+        return "" if find_relays_name(error := self._read_error()) else error
+
+    def _read_error(self) -> str:
         status = self.server.replica_status()
         assert not status["Last_SQL_Errno"], f"the replica cannot apply what it was sent: {status['Last_SQL_Error']}"
         has_applied_all = "has read all relay log" in status["Replica_SQL_Running_State"]
