@@ -682,10 +682,11 @@ class DumpSession:
         if visible.file != self.file:
             return []
         request, made = self._request, self._made
-        is_by_position = request.is_server and request.kind == "position"
+        is_by_position = (request.is_server or request.is_library) and request.kind == "position"
         if is_by_position and made.is_mariadb and visible.position > self.position:
-            # The binlog file ends in a part that the relay never received. Move the MariaDB replica past that part with
-            # a ROTATE, because it ignores the position in a heartbeat and no further event may arrive.
+            # The binlog file ends in a part that the relay never received. Move a MariaDB reader past that part with
+            # a ROTATE. A replica ignores the position in a heartbeat, a library may get none, and an offset before that
+            # part has two meanings.
             self.position, self._owes_heartbeat = visible.position, False
             return made.build_position_reset_events(self.position)
         return self._move_to_file_end(visible.position)

@@ -19,7 +19,7 @@ async def read_up_to_gap(*, rotates: bool = False, **options: Any) -> Replica:
         file.rotate("binlog.000003")
     node.hold(file)
     go_on(node, file_of(2, 5), is_gap=True)
-    replica = await node.dump(by_position(file.name, **{"server_id": 5, "non_blocking": False, **options}))
+    replica = await node.dump(by_position(f"e1-{file.name}", **{"server_id": 5, "non_blocking": False, **options}))
     assert replica.refusal is not None and replica.refusal.stop is DumpStopReason.GAP_REACHED
     return replica
 
