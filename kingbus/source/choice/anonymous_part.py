@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FIRST_EVENT_POSITION
+from kingbus.mysql.providers import Provider
 from kingbus.source.choice.own_transactions import OwnTransactions
 from kingbus.source.choice.weighing import is_harmless
 from kingbus.statements.statement import QualifiedTableName, parse_statement_text
@@ -79,8 +80,8 @@ class _Stretch:
 class AnonymousPartFinder:
     """Takes a server's listed events in order. `early` are the GTIDs from before the relay's change to GTIDs."""
 
-    def __init__(self, *, own_id: int | None, early: GtidSet) -> None:
-        self._own_id, self._early = own_id, early
+    def __init__(self, *, own_id: int | None, early: GtidSet, provider: Provider | None) -> None:
+        self._own_id, self._early, self._providers = own_id, early, [provider]
         self._part, self._since = _Stretch(), _Stretch()
         self._in_a_row = 0
         self._file = ""
@@ -110,7 +111,7 @@ class AnonymousPartFinder:
             self._begin_anonymous(event)
         elif event.kind.startswith("Gtid"):
             self._begin_with_gtid(event)
-        elif self._is_weighing and (summary := _summarize(event)) is not None and not is_harmless(summary):
+        elif self._is_weighing and (summary := _summarize(event)) and not is_harmless(summary, self._providers):
             stretch = self._part if self._gtid is None else self._since
             if len(stretch.changes) < _NAMED_CHANGES_MAX:
                 stretch.changes[summary.text] = None

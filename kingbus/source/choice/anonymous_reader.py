@@ -41,7 +41,7 @@ class AnonymousPartReader:
         # The relay has what a former source wrote, and cannot tell a server's writes if it has the source's id.
         is_former = any(old.server_uuid == info.server_uuid.lower() for old in known.choice.retired)
         own_id = None if is_former or info.server_id == known.source.source_id else info.server_id
-        self._finder = AnonymousPartFinder(own_id=own_id, early=gtids_by_position(known.source))
+        self._finder = AnonymousPartFinder(own_id=own_id, early=gtids_by_position(known.source), provider=info.provider)
         self._lock = trio.Lock()
         self._file, self._position, self._is_done = "", FIRST_EVENT_POSITION, False
         self._is_announced = True

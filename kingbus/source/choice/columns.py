@@ -117,20 +117,6 @@ def has_names(difference: ColumnDifference) -> bool:
     return all(each.has_logged_name for each in (*difference.before, *difference.after))
 
 
-def moves_values(difference: ColumnDifference) -> bool:
-    """Return whether the maps show that a column, or a value of an ENUM or a SET, has another position than before."""
-    _, before, after = difference
-    if has_names(difference):
-        places = {each.name.casefold(): number for number, each in enumerate(after)}
-        if any(places.get(each.name.casefold(), number) != number for number, each in enumerate(before)):
-            return True
-    for old, new in zip(before, after, strict=False):
-        members = {each: number for number, each in enumerate(_list_members(new))}
-        if any(members.get(each, number) != number for number, each in enumerate(_list_members(old))):
-            return True
-    return False
-
-
 def name_tables_with_differences(differences: Mapping[str, ColumnDifference]) -> str:
     """List tables for a message, each with its difference."""
     return escape_and_truncate(", ".join(f"{table} ({differences[table].text})" for table in sorted(differences)), 500)

@@ -4,7 +4,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.servers.server_info import FILE_POSITION_MODE, SourceInfo, is_current_source
 from kingbus.source.choice.flavors import create_server_gtid_comparer
-from kingbus.source.choice.flavors.server_sets import Gtid, filter_gtids_originating_on_server
+from kingbus.source.choice.flavors.server_sets import filter_gtids_originating_on_server
 from kingbus.source.choice.inputs import RelaySourceState
 from kingbus.state.choice import decode_optional_gtid_set, select_gtids_written_by
 
@@ -41,7 +41,7 @@ def find_possibly_errant_gtids(known: RelaySourceState, info: SourceInfo) -> Gti
     return found
 
 
-def find_accepted_gtids_to_relay(known: RelaySourceState, info: SourceInfo, _last: Gtid | None = None) -> GtidSet:
+def find_accepted_gtids_to_relay(known: RelaySourceState, info: SourceInfo) -> GtidSet:
     """Return the server's own accepted transactions that the relay lacks, except those that readers never get."""
     sets = create_server_gtid_comparer(info)
     accepted = sets.find_local_writes_missing_at_relay(known.executed).intersect(known.accepted_errant_gtids)

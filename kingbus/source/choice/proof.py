@@ -185,7 +185,7 @@ class TransactionHistoryComparer:
                 server_id=self._server_id,
                 seconds=self._table_seconds,
             )
-            columns = {**await self._select_unexplained(differences, last.matching_gtid), **last.other_columns}
+            columns = {**await self._select_unexplained(differences), **last.other_columns}
             self.proof = replace(self.proof, other_columns=columns)
 
     async def _find_reused_waived_gtids(self, matching: Gtid | None) -> GtidSet:
@@ -309,12 +309,10 @@ class TransactionHistoryComparer:
         """Describe the tables with other columns in the server's copy, unless accepted DDL on them is yet to come."""
         # An earlier change of source has settled the columns of earlier epochs.
         differences = find_other_columns(stored[0], theirs) if stored[1].epoch == self._relay.state.epoch else {}
-        return await self._select_unexplained(differences, theirs.gtid)
+        return await self._select_unexplained(differences)
 
-    async def _select_unexplained(
-        self, differences: dict[str, ColumnDifference], last: Gtid | None
-    ) -> dict[str, ColumnDifference]:
-        if differences and (accepted := find_accepted_gtids_to_relay(self._known, self._info, last)):
+    async def _select_unexplained(self, differences: dict[str, ColumnDifference]) -> dict[str, ColumnDifference]:
+        if differences and (accepted := find_accepted_gtids_to_relay(self._known, self._info)):
             own = await OwnTransactionReader().read(
                 self._known,
                 self._info,

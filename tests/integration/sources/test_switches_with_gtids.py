@@ -8,6 +8,7 @@ from kingbus.binlog.gtid import GtidSet
 from tests.support import installations
 from tests.support.scenes.failover import address, promote
 from tests.support.scenes.standbys import primary, relay, standby, wait_received
+from tests.support.source.provider_sign import make_rds_setting
 from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 
@@ -107,7 +108,7 @@ def test_at_another_address_only_a_planned_switch_is_refused_for_other_columns(w
 def test_transactions_of_a_server_in_between_are_weighed(world, modern, statement):
     blue = primary(world, modern)
     green = standby(world, blue, 2)
-    third = standby(world, green, 3)
+    third = standby(world, green, 3, make_rds_setting(world.directory, modern))
     for server in (blue, green, third):
         add_heartbeat_table(server)
     door, node = relay_behind_address(world, blue)

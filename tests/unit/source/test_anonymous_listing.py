@@ -1,6 +1,7 @@
 """What a listing of a new server's events says about its anonymous transactions."""
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.mysql.providers import Provider
 from kingbus.source.choice.anonymous_part import GTIDS_IN_A_ROW, AnonymousPartFinder, ListedEvent
 
 BLUE, GREEN = "aaaaaaaa-aaaa-aaaa-aaaa-aaaaaaaaaaaa", "bbbbbbbb-bbbb-bbbb-bbbb-bbbbbbbbbbbb"
@@ -8,7 +9,7 @@ ROWS, HEARTBEAT = ("Table_map", "table_id: 9 (shop.t)"), ("Table_map", "table_id
 
 
 def follow(*transactions, early=""):
-    finder = AnonymousPartFinder(own_id=2, early=GtidSet.parse(early))
+    finder = AnonymousPartFinder(own_id=2, early=GtidSet.parse(early), provider=Provider.RDS)
     for position, (origin, gtid, *events) in enumerate(transactions):
         first = "Gtid" if gtid else "Anonymous_Gtid", f"SET @@SESSION.GTID_NEXT= '{gtid or 'ANONYMOUS'}'"
         for kind, info in first, ("Query", "BEGIN"), *events:

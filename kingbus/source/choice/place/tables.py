@@ -41,10 +41,6 @@ class TableComparison:
                 if known is not None and known[:2] == (found.origins[number], seconds[number]):
                     self._compare(name, known[2], table)
 
-    def is_written(self, table: str) -> bool:
-        """Return whether the window has rows of this table."""
-        return table in self._last_tables
-
     def _compare(self, name: str, old: LoggedTable, new: LoggedTable) -> None:
         if difference := compare_columns(old, new):
             self.differences[name] = difference

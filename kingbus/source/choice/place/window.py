@@ -41,8 +41,6 @@ class Window:
     """A file that the source began at this time or later follows all that the relay has."""
     received_at: int = 0
     """When the relay last stored a part of its newest file, or 0 if that is unknown."""
-    started_at: int = 0
-    """When the relay stored the first part of its oldest file, or 0 if that is unknown."""
     has_skipped: bool = False
     """Whether the relay has skipped a part of that file, and so ends later than the file began."""
     left_at: Mapping[int, int] = field(default_factory=dict)
@@ -122,7 +120,6 @@ async def read_window(log: ChannelBinlogReader) -> Window:
         # A session can set any time for its events.
         last_time=max(newest.start.created, min(last_time, newest.last_received or last_time)),
         received_at=newest.last_received,
-        started_at=files[0].first_received,
         has_skipped=bool(newest.gaps),
         left_at=left_at,
     )
