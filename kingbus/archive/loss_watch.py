@@ -155,6 +155,7 @@ class LossWatch:
         backups = self._judged_backups = dict(state.backups)
         list_needed = build_needed_gtids_lister(state, self._purged()) if backups else lambda _: GtidSet()
         without_object = frozenset(self._catalogue.without_object)
+        is_fetching = bool(self._archiver.files_to_fetch())
         update = partial(
             update_record,
             files=[file for file in self._catalogue.files() if file.row.closed],
@@ -175,7 +176,8 @@ class LossWatch:
             return record.lost if is_reported else frozenset(), incomplete
 
         self.lost, incomplete = await self._runner(judge)
-        self.incomplete = incomplete if self._has_led else {}
+        # Nobody should forget a backup whose files are on their way.
+        self.incomplete = incomplete if self._has_led and not is_fetching else {}
 
     def _load_record(self) -> ArchiveRecord:
         if self._record is None:

@@ -270,8 +270,6 @@ class ArchiveComponents:
             yield build_lost_problem(location, len(losses.lost), oldest.row.served_name if oldest else "")
         if losses.unreadable:
             yield build_unreadable_problem(losses.unreadable)
-        if self.refetcher.list_due():
-            return  # Nobody should forget a backup whose files are on their way.
         noted = self._relay.state.backups
         if names := sorted(name for name, backup in losses.incomplete.items() if noted.get(name) == backup):
             yield build_incomplete_backups_problem(names)

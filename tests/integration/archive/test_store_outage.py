@@ -81,6 +81,39 @@ def test_relay_waits_for_a_missing_mount_also_after_a_restart(world: World) -> N
 
 
 @pytest.mark.thorough
+def test_new_leader_goes_on_waiting(world: World) -> None:
+    site = Site(world, old_names(), 3)
+    site.cluster.start_receiver(site.source, flavor="mariadb")
+    wait_archived(site.cluster, 1)
+    site.unmount()
+    site.fill_reserve()
+    Operator(leader := site.cluster.leader()).sees("pull-held")
+    leader.kill9()
+    Operator(site.cluster.leader()).sees("pull-held")
+    site.mount()
+    site.require_archived(site.source.binlog_files()[:-1])
+    assert "purged before it was archived" not in site.cluster.logs(lines=10_000)
+
+
+@pytest.mark.thorough
+def test_relay_pulls_what_the_source_may_expire_and_reports_what_it_cannot_fetch(world: World) -> None:
+    site = Site(world, new_names(), 1, "binlog_expire_logs_seconds=10", "binlog_expire_logs_auto_purge=ON")
+    (node,) = site.cluster.nodes
+    site.cluster.start_receiver(site.source)
+    wait_archived(site.cluster, 1)
+    site.unmount()
+    site.fill_reserve()
+    site.cluster.wait_for_gtids(site.source.gtid_executed(), site.source)
+    files = site.source.binlog_files()[:-1]
+    held = node.get("/binlog/files")[0]["name"]
+    oldest = max(name for name in files if name < held)
+    site.source.execute(f"PURGE BINARY LOGS TO '{oldest}'")
+    site.mount()
+    site.require_archived([name for name in files if name >= oldest])
+    Operator(node).sees("archive-gap")
+
+
+@pytest.mark.thorough
 def test_new_archive_is_begun_as_the_status_says(world: World) -> None:
     site = Site(world, new_names(), 1)
     (node,) = site.cluster.nodes
