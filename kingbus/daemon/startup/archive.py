@@ -212,6 +212,8 @@ class ArchiveComponents:
             log=relay, catalogue=self._catalogue, runner=runner, refresh=self._reload_for_verification
         )
         self._is_directory = archive.location.directory is not None
+        if self._is_directory:
+            self.archiver.also["first data"] = self._look_for_first_data
         self.sharing = SharingCheck(
             archiver=self.archiver,
             keep=self._keep,
@@ -248,6 +250,11 @@ class ArchiveComponents:
         if self._untested is not None:
             await self._spare_runner(write_test_object, self._untested)
             self._untested = None
+
+    async def _look_for_first_data(self) -> None:
+        """Let a follower learn at once that the directory is written, since only then it can tell a missing mount."""
+        if self._relay.state.files and not self._view.leads() and not self.memory.now.is_written:
+            await self.archiver.reload_catalogue()
 
     async def _reload_for_verification(self) -> None:
         """Read the catalogue, and let the status learn soon what the verification finds missing, or finds again."""

@@ -33,6 +33,13 @@ class Site:
             count=count, reserve_data_size="24MB", segment_size="2MB", archive={"to": str(self.archive)}
         )
 
+    def wait_remembered(self) -> None:
+        files = [node.data_dir / "archive-written" for node in self.cluster]
+        wait_for(
+            lambda: all(each.exists() and '"written": true' in each.read_text() for each in files),
+            what="all nodes to note that the archive is written",
+        )
+
     def unmount(self) -> None:
         self.archive.rename(self._away)
         self.archive.mkdir()
@@ -59,8 +66,7 @@ def test_relay_waits_for_a_missing_mount_also_after_a_restart(world: World) -> N
     (node,) = site.cluster.nodes
     site.cluster.start_receiver(site.source)
     wait_archived(site.cluster, 1)
-    memory = node.data_dir / "archive-written"
-    wait_for(lambda: memory.exists() and '"written": true' in memory.read_text(), what="the node to note the archive")
+    site.wait_remembered()
     node.stop()
     site.unmount()
     site.fill_reserve()
@@ -85,6 +91,7 @@ def test_new_leader_goes_on_waiting(world: World) -> None:
     site = Site(world, old_names(), 3)
     site.cluster.start_receiver(site.source, flavor="mariadb")
     wait_archived(site.cluster, 1)
+    site.wait_remembered()
     site.unmount()
     site.fill_reserve()
     Operator(leader := site.cluster.leader()).sees("pull-held")
@@ -143,6 +150,7 @@ def test_files_purged_for_waiting_commits_are_fetched_again(world: World, names,
     cluster.start_receiver(source, flavor=spelling.flavor, semi_sync=True, mode=mode)
     wait_acknowledging(cluster, spelling, source)
     wait_archived(cluster, 1)
+    site.wait_remembered()
     site.unmount()
     last = (cluster.followers() or cluster.nodes)[0]
     if count > 1:
