@@ -119,8 +119,10 @@ def test_without_commit_times_an_unlogged_conversion_to_utf8_is_named(world, old
 )
 def test_with_gtids_a_widened_key_needs_one_decision(world, statement):
     release = installations.release("mysql-8.0")
-    blue = world.server(release, "blue", server_id=1)
-    green = world.server(release, "green", server_id=2, extra=["replica_type_conversions=ALL_NON_LOSSY"])
+    # Only names can show that the relayed statement is the cause.
+    names = ["binlog_row_metadata=FULL"] if statement == "relayed" else []
+    blue = world.server(release, "blue", server_id=1, extra=names)
+    green = world.server(release, "green", server_id=2, extra=["replica_type_conversions=ALL_NON_LOSSY", *names])
     door, cluster = world.proxy(blue), world.cluster(count=1)
     cluster.start_receiver(blue, port=door.port)
     (node,) = cluster
@@ -151,7 +153,7 @@ def test_with_gtids_a_widened_key_needs_one_decision(world, statement):
 
 def follow_advice_for_widened_key(node, *, offer=0, is_relayed=False):
     """The first message names the column. Unless readers get the DDL, its command needs `--accept-unproven`."""
-    named = "store.orders (column 1 was INT and is BIGINT)"
+    named = f"store.orders ({'id' if is_relayed else 'column 1'} was INT and is BIGINT)"
     wait_for(
         lambda: "--accept-" in (node.receiver_status()["error"] or ""), what="advice", explain=node.receiver_status
     )
