@@ -758,7 +758,7 @@ class SourceChoice(_message.Message):
     IS_UNCHECKED_FIELD_NUMBER: _builtins.int
     WAIVER_TIME_FIELD_NUMBER: _builtins.int
     READER_STOPS_FIELD_NUMBER: _builtins.int
-    COLUMNS_FROM_EPOCH_FIELD_NUMBER: _builtins.int
+    ACCEPTED_COLUMNS_FIELD_NUMBER: _builtins.int
     channel: _builtins.int
     number: _builtins.int
     """1, then one more than that of the choice which it follows"""
@@ -795,8 +795,6 @@ class SourceChoice(_message.Message):
     """encoded set: the part of `given_up` that changes no data, and needed no decision"""
     is_unchecked: _builtins.bool
     """a failover had no time for the server's columns and anonymous transactions"""
-    columns_from_epoch: _builtins.int
-    """an operator has accepted that tables had other columns in earlier epochs"""
     @_builtins.property
     def retired(self) -> _containers.RepeatedCompositeFieldContainer[Global___RetiredServer]:
         """newest first"""
@@ -867,6 +865,10 @@ class SourceChoice(_message.Message):
     def reader_stops(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReaderStop]:
         """the oldest first; see state/reader_stops.py"""
 
+    @_builtins.property
+    def accepted_columns(self) -> _containers.RepeatedCompositeFieldContainer[Global___AcceptedColumns]:
+        """the oldest first"""
+
     def __init__(
         self,
         *,
@@ -907,15 +909,40 @@ class SourceChoice(_message.Message):
         is_unchecked: _builtins.bool = ...,
         waiver_time: Global___WaiverTime | None = ...,
         reader_stops: _abc.Iterable[Global___ReaderStop] | None = ...,
-        columns_from_epoch: _builtins.int = ...,
+        accepted_columns: _abc.Iterable[Global___AcceptedColumns] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["approved", b"approved", "place", b"place", "promotion", b"promotion", "review", b"review", "schedule", b"schedule", "waiver_time", b"waiver_time"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "accepted", b"accepted", "address", b"address", "ahead", b"ahead", "approved", b"approved", "channel", b"channel", "columns_from_epoch", b"columns_from_epoch", "copies", b"copies", "failures", b"failures", "filtered", b"filtered", "given_up", b"given_up", "giving_up", b"giving_up", "harmless", b"harmless", "hook_guards", b"hook_guards", "incident", b"incident", "instances", b"instances", "is_guarded", b"is_guarded", "is_new", b"is_new", "is_replica", b"is_replica", "is_safe", b"is_safe", "is_unchecked", b"is_unchecked", "left_out", b"left_out", "maintenance_until", b"maintenance_until", "number", b"number", "place", b"place", "promotion", b"promotion", "reader_stops", b"reader_stops", "reason", b"reason", "restored", b"restored", "retired", b"retired", "review", b"review", "schedule", b"schedule", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid", "servers", b"servers", "unproven_at", b"unproven_at", "unsafe", b"unsafe", "waiver_time", b"waiver_time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["abandoned", b"abandoned", "accepted", b"accepted", "accepted_columns", b"accepted_columns", "address", b"address", "ahead", b"ahead", "approved", b"approved", "channel", b"channel", "copies", b"copies", "failures", b"failures", "filtered", b"filtered", "given_up", b"given_up", "giving_up", b"giving_up", "harmless", b"harmless", "hook_guards", b"hook_guards", "incident", b"incident", "instances", b"instances", "is_guarded", b"is_guarded", "is_new", b"is_new", "is_replica", b"is_replica", "is_safe", b"is_safe", "is_unchecked", b"is_unchecked", "left_out", b"left_out", "maintenance_until", b"maintenance_until", "number", b"number", "place", b"place", "promotion", b"promotion", "reader_stops", b"reader_stops", "reason", b"reason", "restored", b"restored", "retired", b"retired", "review", b"review", "schedule", b"schedule", "semi_sync", b"semi_sync", "server_uuid", b"server_uuid", "servers", b"servers", "unproven_at", b"unproven_at", "unsafe", b"unsafe", "waiver_time", b"waiver_time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SourceChoice: _TypeAlias = SourceChoice  # noqa: Y015
+
+@_typing.final
+class AcceptedColumns(_message.Message):
+    """An operator has accepted that a table has other columns than before an epoch."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TABLE_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    table: _builtins.str
+    """with its schema"""
+    epoch: _builtins.int
+    def __init__(
+        self,
+        *,
+        table: _builtins.str = ...,
+        epoch: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "table", b"table"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AcceptedColumns: _TypeAlias = AcceptedColumns  # noqa: Y015
 
 @_typing.final
 class ReaderStop(_message.Message):

@@ -303,7 +303,7 @@ def min_version_for_source_choice(choice: SourceChoice) -> int:
     """Return the lowest format version of Raft log commands that can store all fields set in `choice`, the cluster's
     record of its replication source. An older node would drop the fields that it does not know.
     """
-    if choice.reader_stops or choice.columns_from_epoch:
+    if choice.reader_stops or choice.accepted_columns:
         return MIN_VERSION_FOR_READER_STOPS
     if choice.HasField("waiver_time"):
         return MIN_VERSION_FOR_WAIVER_TIME

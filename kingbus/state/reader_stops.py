@@ -7,11 +7,12 @@ goes on, and only its readers stop. The record is in the log before the transact
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from kingbus.pb.command_pb2 import ReaderStop, SourceChoice
+from kingbus.pb.command_pb2 import AcceptedColumns, ReaderStop, SourceChoice
 from kingbus.texts import escape_and_truncate, quote_shell_word
 
 READER_STOPS_MAX: Final = 200
 """The last of so many stops holds every reader, whichever tables it gets."""
+_ACCEPTED_TABLES_MAX: Final = 1000
 
 
 def add_reader_stops(choice: SourceChoice, stops: Iterable[ReaderStop]) -> None:
@@ -20,6 +21,12 @@ def add_reader_stops(choice: SourceChoice, stops: Iterable[ReaderStop]) -> None:
             choice.reader_stops.append(stop)
             if len(choice.reader_stops) == READER_STOPS_MAX:
                 choice.reader_stops[-1].schema = choice.reader_stops[-1].table = ""
+
+
+def accept_other_columns(choice: SourceChoice, tables: Iterable[str], epoch: int) -> None:
+    """Record that the readers are prepared for the columns that these tables have from `epoch` on."""
+    choice.accepted_columns.extend(AcceptedColumns(table=each, epoch=epoch) for each in sorted(tables))
+    del choice.accepted_columns[:-_ACCEPTED_TABLES_MAX]
 
 
 def describe_reader_stops(stops: Sequence[ReaderStop], characters_max: int = 2000) -> str:

@@ -95,7 +95,7 @@ class PlaceSwitch:
             examined = await self._examine_again_if_outdated(login, examined, info)
             if self._relay.state.source_config is not mark:
                 raise UnavailableError("the source's settings were changed meanwhile", hint="repeating is safe")
-            await self._store(examined, found, is_gap=False, accepts_unproven=request.accept_unproven)
+            await self._store(examined, found, is_gap=False)
             config = copy_with_addresses(stored, [address, *(each for each in stored.addresses if each != address)])
             config.started = True
             await self._propose(Command(source_config=config))
@@ -217,9 +217,7 @@ class PlaceSwitch:
                 code=SOURCE_BEHIND,
             )
 
-    async def _store(
-        self, examined: ServerExamination, found: PlaceVerdict, *, is_gap: bool, accepts_unproven: bool = False
-    ) -> None:
+    async def _store(self, examined: ServerExamination, found: PlaceVerdict, *, is_gap: bool) -> None:
         known, info = examined.relay_source_state, examined.report.info
         assert info is not None
         if (known.choice.address, known.choice.server_uuid) == (info.address, info.server_uuid.lower()):
@@ -227,8 +225,7 @@ class PlaceSwitch:
         else:
             code = SourceDecisionCode.MOVED if is_gap else SourceDecisionCode.FAILOVER
             choice = derive_source_choice(known, examined.report, SourceDecision(action="change", code=code))
-        if accepts_unproven:
-            self._failover.accept_other_columns(choice, is_new_epoch=True)
+        self._failover.accept_other_columns(choice, found.accepted_tables, is_new_epoch=True)
         try:
             await self._receiver.records.store_place(choice, info.server_uuid, found, is_gap=is_gap)
         except ConcurrentSourceChoiceUpdateError as error:

@@ -12,6 +12,7 @@ the next leader therefore replicates from the new source if that entry was commi
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 import trio
@@ -34,7 +35,7 @@ from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.errors import SourceBusyError, SourceUnreachableError
 from kingbus.servers.group import WRITES_OUTSIDE_GROUP_REASON, candidate_source_addresses
 from kingbus.servers.server_info import SourceInfo, is_current_source
-from kingbus.source.choice.candidates import login_timeout_seconds
+from kingbus.source.choice.candidates import COMPARE_SECONDS_MAX, login_timeout_seconds
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.columns import name_tables_with_differences
 from kingbus.source.choice.copies import find_copy_to_record
@@ -56,7 +57,7 @@ from kingbus.state.command import MIN_VERSION_FOR_COPIES, MIN_VERSION_FOR_READER
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.hosting import judge_source_hosting
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF, PROMOTION_SOURCE_SWITCHED
-from kingbus.state.reader_stops import add_reader_stops, describe_reader_stops
+from kingbus.state.reader_stops import accept_other_columns, add_reader_stops, describe_reader_stops
 from kingbus.texts import escape_and_truncate, format_instance_seed_command, format_promotion_command, quote_shell_word
 
 _log = get_logger("admin")
@@ -169,7 +170,11 @@ class SourceFailover:
         with self._receiver.suspend_replication():
             mark = await self.wait_for_received_events_applied(stored)
             last = await self._requery_old_source(login, first)
-            examined = await self._wait_for_candidate_catch_up(login, context if request.accept_loss else last)
+            catch_up = partial(self._wait_for_candidate_catch_up, login, context if request.accept_loss else last)
+            examined, tables = await catch_up(), []
+            if request.accept_unproven:
+                tables = await self._find_other_columns(login, context)
+                examined = await catch_up()
             info = examined.report.info
             assert info is not None
             comparison = HandedComparison(examined.relay_source_state, examined.report, trio.current_time())
@@ -191,17 +196,19 @@ class SourceFailover:
             choice = _build_source_choice(examined, request, waived)
             if self._receiver.records.lowest_version() >= MIN_VERSION_FOR_UNCHECKED_SOURCE:
                 choice.is_unchecked = leaves_checks_to_receiver(examined, context)
-            reason = _describe_anonymous_part(examined)
             if (
                 context.is_planned
                 and examined.relay_source_state.anonymous_part.unread_from
                 and not choice.is_unchecked
             ):
+                # A planned switch can be repeated, and the listing then goes on.
                 _raise_if_candidate_refused(examined.source_decision, ())
+            self.accept_other_columns(
+                choice, tables, is_new_epoch=not is_current_source(info, self._relay.state.source)
+            )
             has_stops = self._receiver.records.lowest_version() >= MIN_VERSION_FOR_READER_STOPS
-            if request.accept_unproven:
-                self.accept_other_columns(choice, is_new_epoch=not is_current_source(info, self._relay.state.source))
-            elif reason and has_stops and not choice.is_unchecked:
+            reason = "" if request.accept_unproven or choice.is_unchecked else _describe_anonymous_part(examined)
+            if reason and has_stops:
                 add_reader_stops(choice, [ReaderStop(reason=reason)])
             await self._record_copy(examined, choice)
             await self._receiver.records.waive(left_out)
@@ -247,10 +254,20 @@ class SourceFailover:
             )
         return address, notes + await self.wait_for_first_event(address, answer_at)
 
-    def accept_other_columns(self, choice: SourceChoice, *, is_new_epoch: bool) -> None:
-        """Note in `choice` that the operator has prepared the readers for whichever columns the new source has."""
+    async def _find_other_columns(self, login: SourceLoginParameters, context: SourceDecisionContext) -> list[str]:
+        """Return the tables that `--accept-unproven` accepts: those which a refusal would name, and no others."""
+        asked = replace(context, accepts_unverified_history=False, is_planned=True)
+        with own_delay.move_on_after(CANDIDATE_CHECK_SECONDS_MAX):
+            examined = await self._receiver.inquiry.examine(
+                login, lambda: asked, compare_seconds=COMPARE_SECONDS_MAX, waits=False
+            )
+            return list(examined.report.proof.other_columns) if examined.report.proof else []
+        return []
+
+    def accept_other_columns(self, choice: SourceChoice, tables: Iterable[str], *, is_new_epoch: bool) -> None:
+        """Note in `choice` that the operator has prepared the readers for the new source's columns of these tables."""
         if self._receiver.records.lowest_version() >= MIN_VERSION_FOR_READER_STOPS:
-            choice.columns_from_epoch = self._relay.state.epoch + is_new_epoch
+            accept_other_columns(choice, tables, self._relay.state.epoch + is_new_epoch)
 
     async def lift_reader_stops(self, request: schema.Failover) -> list[str]:
         """Let readers pass their stops, if the request names the present source and accepts that. Return a note."""

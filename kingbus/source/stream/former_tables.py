@@ -36,7 +36,7 @@ class FormerTable(NamedTuple):
 
 
 def list_comparable_files(state: RelayState) -> list[FileRow]:
-    """Return the files from which a reader can get to the present source without a decision, the newest first.
+    """Return the files from which a reader can get to the present source without passing a gap, the newest first.
 
     The list is empty unless an earlier source, or an earlier history of the same one, has written some of them.
     """
@@ -44,8 +44,6 @@ def list_comparable_files(state: RelayState) -> list[FileRow]:
         return []
     files = []
     for file in reversed(state.files):
-        if file.epoch < state.choice.columns_from_epoch:
-            break
         files.append(file)
         if follows_accepted_gap(file):
             break
@@ -62,6 +60,8 @@ class FormerTables:
         self.is_complete = False
         self._relay, self._files = relay, files
         self._epoch, self._end = relay.state.epoch, relay.state.visible
+        accepted = () if relay.state.choice is None else relay.state.choice.accepted_columns
+        self._first_epochs = {each.table: each.epoch for each in accepted}
         self._seen: set[str] = set()
         self._folded: set[tuple[bytes, bytes]] = {(b"", b"")}
         self._redefinitions: dict[str, set[Redefinition]] = {}
@@ -114,7 +114,7 @@ class FormerTables:
                 self._seen.add(found.name)
                 schema, _, name = found.name.casefold().encode().partition(b".")
                 self._folded.add((schema, name))
-                if file.epoch < self._epoch:
+                if self._first_epochs.get(found.name, 0) <= file.epoch < self._epoch:
                     since = tuple(self._redefinitions.get(found.name.casefold(), ()))
                     self.tables[found.name] = FormerTable(found.logged, since)
         self.has_grown.notify_all_waiters()

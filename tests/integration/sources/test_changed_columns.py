@@ -8,6 +8,7 @@ from kingbus.source.choice.columns import LoggedTable, compare_columns
 from tests.support import installations
 from tests.support.scenes.columns import COLUMNS, OF_MYSQL, WITH_MEMBERS
 from tests.support.source.position_scene import Scene
+from tests.support.source.provider_sign import make_rds_setting
 from tests.support.versions import nightly
 from tests.support.waiting import wait_for
 
@@ -198,7 +199,7 @@ def test_on_mariadb_accepted_ddl_does_not_explain_other_columns(world):
 
 def test_without_gtids_a_replica_gets_a_table_that_the_provider_has_made_at_green(world):
     scene = Scene(world, "mysql-8.0", replica_release="mysql-8.0")
-    green = scene.start_green("mysql-8.0", [])
+    green = scene.start_green("mysql-8.0", [make_rds_setting(world.directory, installations.release("mysql-8.0"))])
     count = "SELECT COUNT(*) FROM store.orders"
     for statement in (
         "DO 0",

@@ -108,9 +108,10 @@ def test_in_an_outage_commits_flow_and_readers_stop_at_the_first_row_with_other_
 
 
 @pytest.mark.parametrize("names", [new_names, nightly(old_names)])
-def test_a_switchover_is_refused_before_it_stops_writes_and_its_advice_stops_no_reader(world, names):
+def test_a_switchover_is_refused_before_it_stops_writes_and_its_advice_accepts_only_the_named_table(world, names):
     old, new, reader, node = start_replicas(world, names())
     unlogged(new, WIDEN)
+    unlogged(new, "ALTER TABLE shop.altered MODIFY id BIGINT")
     old.execute("INSERT INTO shop.narrow (id) VALUES (2)")
     old.execute("INSERT INTO shop.same (id) VALUES (2)")
     reader.wait_for_gtids(old.gtid_executed())
@@ -123,7 +124,10 @@ def test_a_switchover_is_refused_before_it_stops_writes_and_its_advice_stops_no_
     done = promote_with_login(node, new, "--accept-unproven")
     assert done.returncode == 0, done.stderr
     new.execute("INSERT INTO shop.narrow (id) VALUES (3000000000)")
-    assert_equal([reader], new)
+    reader.wait_for_gtids(new.gtid_executed())
+    assert reader.value("SELECT MAX(id) FROM shop.narrow") == 3000000000
+    new.execute("INSERT INTO shop.altered (id) VALUES (3000000000)")
+    wait_for_stop(reader, "other columns in shop.altered")
 
 
 @pytest.mark.thorough

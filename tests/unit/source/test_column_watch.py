@@ -8,7 +8,7 @@ from kingbus.binlog.ingest import BinlogStreamParser
 from kingbus.pb.command_pb2 import Command, ReaderStop, ReceiverSession, SourceChoice
 from kingbus.source.stream.column_watch import ColumnWatch
 from kingbus.state.command import encode_command
-from kingbus.state.reader_stops import READER_STOPS_MAX, add_reader_stops
+from kingbus.state.reader_stops import READER_STOPS_MAX, accept_other_columns, add_reader_stops
 from tests.support.events import BinlogFile, packets_of, query
 from tests.support.solo_node import SoloNode
 
@@ -99,9 +99,9 @@ async def test_a_statement_before_the_older_map_explains_nothing() -> None:
 
 async def test_columns_that_an_operator_has_accepted_stop_nobody_at_later_sources_either() -> None:
     relay = Relay()
-    await relay.pull([write("a", INT)])
-    relay.choice.columns_from_epoch = 2
-    await relay.pull([write("b", INT)])
+    await relay.pull([write("a", INT), write("b", INT)])
+    accept_other_columns(relay.choice, ["test.a"], 2)
+    await relay.pull([write("c", INT)])
     starts = await relay.pull([write("a", BIGINT), write("b", BIGINT)])
     assert relay.stops == [("b", starts[1])]
 

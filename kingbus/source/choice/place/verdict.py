@@ -106,6 +106,8 @@ class PlaceVerdict:
     relay_end: tuple[int, int] = (0, 0)
     """The visible end for which this holds."""
     meets_obstacle: bool = False
+    accepted_tables: Sequence[str] = ()
+    """The tables whose other columns the operator has decided on."""
 
     @property
     def hint(self) -> str:
@@ -360,7 +362,7 @@ class _Judge:
         if needed and needed[0].start.file >= self._oldest:
             wider = self._build_ranges(sorted([*taken, *needed]), end)
             ranges = wider if len(wider) <= PLACE_RANGES_MAX else ranges
-        return PlaceVerdict(outcome=Outcome.FOUND, ranges=ranges, notes=notes)
+        return PlaceVerdict(outcome=Outcome.FOUND, ranges=ranges, notes=notes, accepted_tables=(*self._found.reshaped,))
 
     # The following methods find places.
 
