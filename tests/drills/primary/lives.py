@@ -79,7 +79,7 @@ class Trait(enum.StrEnum):
     LIKE = "a table made like one with green's column"
     """Green adds a last column to a table, and blue then runs CREATE TABLE ... LIKE."""
     EARLY_ROW = "row inserted at green"
-    """Blue inserts it too, without a log, and then updates it."""
+    """Blue empties that table afterwards."""
     OWN_TABLE = "another provider's heartbeat"
     """Green writes to a table that has the name of Google's bookkeeping, although Amazon runs the server."""
     UNLOGGED = "keys widened without a log"

@@ -316,8 +316,7 @@ class Provider:
             self.primary.execute(f"CREATE TABLE shop.next_teams LIKE {databases.TEAMS}")
         if Trait.EARLY_ROW in traits:
             green.execute(f"INSERT INTO {databases.LABELS} VALUES (1)")
-            databases.run_unlogged(self.primary, f"INSERT INTO {databases.LABELS} VALUES (1)")
-            self.primary.execute(f"UPDATE {databases.LABELS} SET id = 2")
+            self.primary.execute(f"TRUNCATE TABLE {databases.LABELS}")
         if Trait.OWN_TABLE in traits:
             databases.run_unlogged(green, "CREATE TABLE mysql.heartbeat (id INT PRIMARY KEY)")
             green.execute("INSERT INTO mysql.heartbeat VALUES (1)")
