@@ -294,7 +294,8 @@ class TransactionHistoryComparer:
                 if self._do_transactions_differ(stored, theirs, is_after_errant=True):
                     return self.proof
                 columns = await self._find_other_columns(stored, theirs)
-                return HistoryComparison(errant=errant, matching_gtid=stored[0].gtid, other_columns=columns)
+                doubt = self._describe_doubtful_rows(stored[0], theirs)
+                return replace(self.proof, matching_gtid=stored[0].gtid, other_columns=columns, refusal=doubt)
             if theirs is None or not (theirs.is_empty and stored[0].is_maintenance_or_heartbeat):
                 found = await self._compare_transaction(stored, shown)
                 if found.matching_gtid is None or theirs is None:
@@ -346,11 +347,8 @@ class TransactionHistoryComparer:
             )
         is_harmless = shown.transaction_sample.is_empty and sample.is_maintenance_or_heartbeat
         if is_harmless or not self._do_transactions_differ(stored, shown.transaction_sample):
-            if not is_harmless and self._are_rows_in_doubt(sample, shown.transaction_sample):
-                return HistoryComparison(
-                    refusal=f"{sample} changes other rows there than in the relay's log. Either errant transactions "
-                    "had changed these rows before, or the server has used this GTID again"
-                )
+            if doubt := self._describe_doubtful_rows(sample, shown.transaction_sample):
+                return HistoryComparison(refusal=doubt)
             return HistoryComparison(matching_gtid=sample.gtid)
         uuid, tag, last = sample.gtid
         self._record_differing_gtids(uuid, tag, last, last, is_emptied=shown.transaction_sample.is_empty)
@@ -359,11 +357,14 @@ class TransactionHistoryComparer:
         assert self.proof is not None
         return self.proof
 
-    def _are_rows_in_doubt(self, ours: ComparableTransactionPrefix, theirs: ComparableTransactionPrefix) -> bool:
-        """Return whether only a new server's errant transactions excuse other rows, and no gap stops the readers."""
+    def _describe_doubtful_rows(self, ours: ComparableTransactionPrefix, theirs: ComparableTransactionPrefix) -> str:
+        """Return a refusal if only a new server's errant transactions excuse other rows, and no gap stops readers."""
         is_settled = is_current_source(self._info, self._known.source) or self._relay.state.accepted_gap
-        return not (is_settled or ours.is_empty or theirs.is_empty) and is_different_transaction(
-            ours, theirs, is_origin=False
+        if is_settled or theirs.is_empty or not is_different_transaction(ours, theirs, is_origin=False):
+            return ""
+        return (
+            f"{ours} changes other rows there than in the relay's log. Either errant transactions had changed these "
+            "rows before, or the server has used this GTID again"
         )
 
     async def _is_unreadable_at_source(self, stored: StoredTransaction, shown: FetchedTransaction) -> bool:

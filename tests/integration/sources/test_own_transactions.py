@@ -76,7 +76,9 @@ class BlueGreen:
     def follow(self, advice: str) -> None:
         """Run the command with `--accept-errant`."""
         assert "--erase" not in advice
-        command = re.findall(r"kingbus (source failover \S+ \S+ --accept-errant [\w:,.-]*\w)", advice)[0]
+        command = re.findall(
+            r"kingbus (source failover \S+ \S+ --accept-errant [\w:,.-]*\w(?: --accept-unproven)?)", advice
+        )[0]
         done = self.node.command(*command.split())
         assert done.returncode == 0, done.stderr
 

@@ -167,12 +167,15 @@ def _find_errant(case: CandidateSourceServer) -> _Errant | None:
         text += f". It has other columns in {name_tables_with_differences(columns)}"
     if anonymous := describe_anonymous_changes(case):
         text += f". It also {anonymous}"
+    if doubt := case.proof.refusal:
+        text += f". Also, {doubt}"
     # An unread transaction may be the statement, and then the comparison passes.
     unexplained = columns if unsent else select_unexplained(columns, own.redefinitions) if own.has_read(errant) else {}
-    relay, leave_out = advise_accepting_errant(case, errant, is_unproven=bool(unexplained)), ""
+    relay, leave_out = advise_accepting_errant(case, errant, is_unproven=bool(unexplained or doubt)), ""
     if case.sets.can_leave_out_transactions:
-        leave_out = advise_accepting_errant(case, errant, leaves_out=True, is_unproven=bool(columns))
-    may_be_proven = not (unsent or anonymous or unexplained) and are_at_end(own.additions, case.proof.other_columns)
+        leave_out = advise_accepting_errant(case, errant, leaves_out=True, is_unproven=bool(columns or doubt))
+    has_obstacle = unsent or anonymous or unexplained or doubt
+    may_be_proven = not has_obstacle and are_at_end(own.additions, case.proof.other_columns)
     later = own.later_ddl if may_be_proven and own.only_add(errant) else None
     is_open = may_be_proven and not own.has_read(errant) and all(own.adding.contains_gtid(*it) for it in own.changes)
     if later is not None and later.text:
