@@ -108,9 +108,15 @@ def successor(world: World, facts: dict[str, Any], mysql: Installation | None = 
     else:
         source = world.server(mysql or servers.modern(), "source", server_id=77)
         source.execute("SET GLOBAL gtid_purged = %s", f"+{facts['executed']}")
+    return source
+
+
+def write_and_wait(node: KingbusNode, source: MySQLServer) -> None:
+    """Applications write only once the relay has the new server. Earlier writes would look like a copy."""
+    wait_at(node, source.binlog_position())
     workload.make_tables(source)
     workload.small_transactions(source, 10)
-    return source
+    wait_at(node, source.binlog_position())
 
 
 def pull_on_by_gtid(world: World, node: KingbusNode, facts: dict[str, Any]) -> None:
@@ -123,7 +129,7 @@ def pull_on_by_gtid(world: World, node: KingbusNode, facts: dict[str, Any]) -> N
         "flavor": facts["flavor"],
     }
     node.ask("PUT", "/binlog/syncer/start", request)
-    wait_at(node, source.binlog_position())
+    write_and_wait(node, source)
 
 
 def pull_on_by_position(world: World, node: KingbusNode, facts: dict[str, Any]) -> None:
@@ -272,7 +278,7 @@ def test_tokens_long_passwords_and_users_of_files_log_in(world: World, tokens: P
         for words in (("set", "--addr", rds.address), ("start",)):
             done = node.command("source", *words, *channel)
             assert done.returncode == 0, done.stderr
-    wait_at(node, source.binlog_position())
+    write_and_wait(node, source)
     dumps = "SELECT user FROM information_schema.processlist WHERE command LIKE 'Binlog%%'"
     wait_for(lambda: set(source.execute(dumps)) == {("relay",), ("agent",)}, what="both dumps", explain=node.output)
 
