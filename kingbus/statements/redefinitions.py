@@ -1,9 +1,13 @@
 """Says which columns of which tables a DDL statement can have changed."""
 
+import re
 from dataclasses import dataclass
+from typing import Final
 
 from kingbus.statements.alterations import analyze_ddl_effects
 from kingbus.statements.statement import ParsedBinlogStatement
+
+_HIDDEN_COLUMNS: Final = re.compile(r"\b(UNIQUE|VERSIONING|DROP\s+(INDEX|KEY|CONSTRAINT))\b", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -17,15 +21,22 @@ class Redefinition:
     dropped: frozenset[str] = frozenset()
     modified: frozenset[str] = frozenset()
     """The old and new names of the columns that are redefined, renamed or moved."""
+    types: frozenset[str] = frozenset()
+    """The SQL types that added and redefined columns get, such as "bigint"."""
     converts_charset: bool = False
+    may_change_hidden_columns: bool = False
+    """Whether MariaDB may add or drop the last columns that it keeps for a long unique key or for versioning."""
 
 
 def list_redefinitions(statement: ParsedBinlogStatement) -> tuple[Redefinition, ...]:
-    """List the tables whose columns the statement is known to change. An index, an option or a comment changes none."""
+    """List the tables whose columns the statement is known to change. An option or a comment changes none."""
     modifiers, verb = statement.modifier_keywords, statement.verb
-    if statement.object_kind != "TABLE" or "TEMPORARY" in modifiers or statement.is_uncommitted_alter:
+    if statement.object_kind not in {"TABLE", "INDEX"} or "TEMPORARY" in modifiers or statement.is_uncommitted_alter:
         return ()
     tables = [str(each).casefold() for each in statement.tables]
+    is_hiding = bool(_HIDDEN_COLUMNS.search(statement.text))
+    if statement.object_kind == "INDEX":
+        return tuple(Redefinition(table=each, may_change_hidden_columns=True) for each in tables if is_hiding)
     # CREATE TABLE IF NOT EXISTS is logged even if the table exists.
     if statement.table_renames or verb == "DROP" or (verb == "CREATE" and "EXISTS" not in modifiers):
         return tuple(Redefinition(table=each, is_replaced=True) for each in tables)
@@ -38,6 +49,8 @@ def list_redefinitions(statement: ParsedBinlogStatement) -> tuple[Redefinition, 
         added=frozenset(new for old, new in names if not old),
         dropped=frozenset(old for old, new in names if not new),
         modified=frozenset(name for pair in names if all(pair) for name in pair),
+        types=frozenset(each.new_definition.type for each in effects.columns if each.new_definition),
         converts_charset=effects.converts_charset,
+        may_change_hidden_columns=is_hiding,
     )
-    return (found,) if names or effects.converts_charset else ()
+    return (found,) if names or effects.converts_charset or is_hiding else ()

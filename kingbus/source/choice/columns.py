@@ -4,6 +4,7 @@ A connector that tracks the schema decodes the new server's rows by the old serv
 that gives other values. What only one of the two maps says, as with `binlog_row_metadata`, is not compared.
 """
 
+from collections import deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -53,6 +54,11 @@ _TYPE_NAMES: Final = {
 """Type codes with the same name are decoded alike."""
 _TEXT_TYPES: Final = frozenset({15, 140, 141, 247, 248, 252, 253, 254})
 """The types that have a character set."""
+_FAMILY_BY_TYPE_NAME: Final = {
+    **{name: name for name in (*_INTEGER_NAMES.values(), *_TIME_NAMES.values(), "DATE", "YEAR", "DECIMAL", "BIT")},
+    **dict.fromkeys(("FLOAT", "DOUBLE"), "FLOAT"),
+}
+"""What a type in a statement shows of the type in a map. All other types are strings of some kind."""
 _UTF8_BYTES_PER_CHARACTER: Final = (3, 4)
 
 
@@ -62,8 +68,12 @@ class LoggedTable(NamedTuple):
     event: bytes
     server_version: str
 
+    @property
+    def is_mariadb(self) -> bool:
+        return "mariadb" in self.server_version.lower()
+
     def decode_columns(self) -> list[TableMapColumn]:
-        return decode_table_map(memoryview(self.event), is_mariadb="mariadb" in self.server_version.lower()).columns
+        return decode_table_map(memoryview(self.event), is_mariadb=self.is_mariadb).columns
 
 
 def read_logged_tables(events: Iterable[bytes], server_version: str) -> dict[str, LoggedTable]:
@@ -122,17 +132,57 @@ def name_tables_with_differences(differences: Mapping[str, ColumnDifference]) ->
     return escape_and_truncate(", ".join(f"{table} ({differences[table].text})" for table in sorted(differences)), 500)
 
 
-def may_have_caused(statements: Sequence[Redefinition], difference: ColumnDifference) -> bool:
-    """Return whether statements that readers got between the two maps can be the cause.
+def may_have_caused(statements: Sequence[Redefinition], difference: ColumnDifference, *, is_mariadb: bool) -> bool:
+    """Return whether statements that readers got between the two maps can be the cause."""
+    _, before, after = difference
+    if is_mariadb and any(each.may_change_hidden_columns for each in statements):
+        before, after = _trim_hidden_columns(before, len(after)), _trim_hidden_columns(after, len(before))
+    if has_names(difference) or any(each.is_replaced for each in statements):
+        return _explains(statements, difference._replace(before=before, after=after))
+    return _fits_clauses(statements, before, after)
 
-    Without names, the older map says nothing about a table in which a column was dropped or modified since.
-    """
-    if has_names(difference) or not any(each.added or each.dropped or each.modified for each in statements):
-        return _explains(statements, difference)
-    if any(each.is_replaced or each.dropped or each.modified for each in statements):
-        return True
-    rest, is_converted = iter(difference.after), any(each.converts_charset for each in statements)
-    return all(any(_is_kept(old, new, is_converted=is_converted) for new in rest) for old in difference.before)
+
+def _trim_hidden_columns(columns: Sequence[TableMapColumn], count: int) -> Sequence[TableMapColumn]:
+    """Remove the columns after the first `count` from the end, as long as they can be MariaDB's hidden ones."""
+    while len(columns) > count and _name_type(last := columns[-1]) in {"BIGINT", "TIMESTAMP"}:
+        if last.has_logged_name and not last.name.startswith(("DB_ROW_HASH_", "row_start", "row_end")):
+            break
+        columns = columns[:-1]
+    return columns
+
+
+def _fits_clauses(
+    statements: Sequence[Redefinition], before: Sequence[TableMapColumn], after: Sequence[TableMapColumn]
+) -> bool:
+    """Return whether no more columns differ than the statements name, and each new one has a type that they give."""
+    added, dropped = sum(len(each.added) for each in statements), sum(len(each.dropped) for each in statements)
+    modified = len({name for each in statements for name in each.modified})
+    if not -dropped <= len(after) - len(before) <= added:
+        return False
+    families = {_FAMILY_BY_TYPE_NAME.get(name.upper()) for each in statements for name in each.types}
+    is_converted = any(each.converts_charset for each in statements)
+    # Maps a number of old columns and one of new columns to the fewest old ones among them that have no counterpart.
+    lost, waiting = {(0, 0): 0}, deque([(0, 0)])
+    while waiting:
+        old, new = at = waiting.popleft()
+        has_old, has_new = old < len(before), new < len(after)
+        if not (has_old or has_new):
+            return True
+        for is_possible, step, count in (
+            (
+                has_old and has_new and _is_kept(before[old], after[new], is_converted=is_converted),
+                (old + 1, new + 1),
+                0,
+            ),
+            (has_new and _FAMILY_BY_TYPE_NAME.get(_name_type(after[new])) in families, (old, new + 1), 0),
+            (has_old, (old + 1, new), 1),
+        ):
+            total = lost[at] + count
+            is_allowed = total <= dropped + modified and total + step[1] - step[0] <= added + modified
+            if is_possible and is_allowed and total < lost.get(step, total + 1):
+                lost[step] = total
+                waiting.append(step)
+    return False
 
 
 def _explains(statements: Sequence[Redefinition], difference: ColumnDifference) -> bool:

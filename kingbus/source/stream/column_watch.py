@@ -130,7 +130,7 @@ class ColumnWatch:
         former = self._former.tables.pop(name, None)
         if former is None or (difference := compare_columns(former.logged, logged)) is None:
             return None
-        if may_have_caused([*former.redefinitions, *first.redefinitions], difference):
+        if may_have_caused([*former.redefinitions, *first.redefinitions], difference, is_mariadb=logged.is_mariadb):
             return None
         stop = self._locate(batch, packet)
         stop.schema, stop.table = (each.decode(errors="replace") for each in read_schema_and_table(logged.event)[:2])

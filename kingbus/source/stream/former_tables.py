@@ -15,7 +15,7 @@ from kingbus.relay.contents import may_contain_statement_words
 from kingbus.relay.served_rows import IndexedBatchMetadata, PurgedWhileReadingError, decode_cached_gtid_set
 from kingbus.relay.walk import BinlogFileBatchIterator
 from kingbus.source.choice.columns import LoggedTable
-from kingbus.source.stream.table_events import DDL_WORD, iter_table_events
+from kingbus.source.stream.table_events import DDL_WORDS, iter_table_events
 from kingbus.state.gaps import follows_accepted_gap
 from kingbus.state.places import is_gap_pending
 from kingbus.state.relay_state import RelayState
@@ -99,7 +99,7 @@ class FormerTables:
             if (
                 any(each[:2] not in self._folded and each[0] != b"mysql" for each in contents.tables)
                 or (contents.has_compressed_events and self._read_bytes < _COMPRESSED_BYTES_MAX)
-                or may_contain_statement_words(decode_cached_gtid_set(row.batch_row.gtids), contents, [DDL_WORD])
+                or may_contain_statement_words(decode_cached_gtid_set(row.batch_row.gtids), contents, DDL_WORDS)
             ):
                 return row
         return None

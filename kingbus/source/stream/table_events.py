@@ -22,8 +22,8 @@ from kingbus.source.choice.columns import LoggedTable, read_logged_tables
 from kingbus.statements.redefinitions import Redefinition, list_redefinitions
 from kingbus.statements.statement import parse_query_event
 
-DDL_WORD: Final = b"table"
-"""Every statement that changes columns has this word."""
+DDL_WORDS: Final = (b"table", b"index")
+"""Every statement that changes columns has one of these words."""
 _SMALL_BATCH_BYTES: Final = 8 << 10
 """Up to this size, a loop over the packets is faster than numpy."""
 _EVENT_BYTES_MAX: Final = 128 << 10
@@ -66,7 +66,7 @@ def iter_table_events(
         if kind in {_MAP, _PAYLOAD}:
             for name, logged in read_logged_tables([event], start.server_version).items():
                 yield MappedTable(name, logged, number, table_id)
-        elif kind != _QUERY or DDL_WORD in event[:_DDL_HEAD_BYTES].lower():
+        elif kind != _QUERY or any(map(event[:_DDL_HEAD_BYTES].lower().__contains__, DDL_WORDS)):
             yield from _read_redefinitions(event)
 
 

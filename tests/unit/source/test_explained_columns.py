@@ -68,7 +68,13 @@ def test_only_a_proven_cause_explains(after: str, statements: str, with_names: b
     ("after", "statement", "with_names", "without_names"),
     [
         (WIDE, "ALTER TABLE t MODIFY a BIGINT", True, True),
-        (WIDE, "ALTER TABLE t MODIFY s VARCHAR(20) NOT NULL", False, True),
+        (WIDE, "ALTER TABLE t MODIFY s VARCHAR(20) NOT NULL", False, False),
+        ("a big, s utf", "ALTER TABLE t MODIFY a BIGINT", False, False),
+        (ADDED, "ALTER TABLE t MODIFY a INT COMMENT 'x'", False, False),
+        ("s latin, a int", "ALTER TABLE t MODIFY a INT AFTER s", True, True),
+        ("s latin, b big", "ALTER TABLE t DROP a, ADD b SERIAL", True, True),
+        ("s utf", "ALTER TABLE t DROP a", False, False),
+        ("s utf", "ALTER TABLE t DROP a, CONVERT TO CHARSET utf8mb4", True, True),
         (WIDE, "CREATE INDEX i ON t (a)", False, False),
         (ADDED, "CREATE INDEX i ON t (a)", False, False),
         ("c big, a int, s latin", "ALTER TABLE t ADD c BIGINT FIRST", True, True),
@@ -83,4 +89,27 @@ def test_a_relayed_statement_outdates_an_earlier_map(
     found = list_redefinitions(parse_statement_text(statement, "shop"))
     for has_names, is_possible in ((True, with_names), (False, without_names)):
         old, new = (build_columns(each, has_names=has_names) for each in ("a int, s latin", after))
-        assert may_have_caused(found, ColumnDifference("", old, new)) == is_possible
+        assert may_have_caused(found, ColumnDifference("", old, new), is_mariadb=False) == is_possible
+
+
+@pytest.mark.parametrize("has_names", [True, False])
+@pytest.mark.parametrize(
+    ("statement", "is_mariadb", "is_possible"),
+    [
+        ("ALTER TABLE t ADD UNIQUE (s) USING HASH", True, True),
+        ("CREATE UNIQUE INDEX i ON t (s)", True, True),
+        ("DROP INDEX i ON t", True, True),
+        ("CREATE INDEX i ON t (s)", True, False),
+        ("ALTER TABLE t ADD UNIQUE (s) USING HASH", False, False),
+    ],
+)
+def test_a_unique_key_explains_the_hidden_column_of_mariadb(
+    statement: str, is_mariadb: bool, is_possible: bool, has_names: bool
+) -> None:
+    found = list_redefinitions(parse_statement_text(statement, "shop"))
+    plain, hashed, wider = (
+        build_columns(f"a int, s latin{more}", has_names=has_names) for more in ("", ", DB_ROW_HASH_1 big", ", c int")
+    )
+    for old, new in (plain, hashed), (hashed, plain):
+        assert may_have_caused(found, ColumnDifference("", old, new), is_mariadb=is_mariadb) == is_possible
+    assert not may_have_caused(found, ColumnDifference("", plain, wider), is_mariadb=is_mariadb)
