@@ -18,6 +18,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import BINLOG_FILE_MAGIC, FIRST_EVENT_POSITION
 from kingbus.binlog.ingest import BinlogStreamParser, IngestedBatch, ResumePoint
 from kingbus.relay.served_batch import DecodedEventBatch, extract_event_bytes
+from kingbus.retention.gate import PAUSE_SECONDS_MAX
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.server_info import SourceInfo
@@ -93,7 +94,8 @@ class SourceFileReader:
         if self._connection is None or self._parser is None:
             self._connection, info = await self._open_source()
             self._parser = self._create_parser(info)
-            await self._connection.allow_long_pauses()
+            # The next leader's dump has another server id, so only this limit ends the dump of a leader that hangs.
+            await self._connection.allow_long_pauses(PAUSE_SECONDS_MAX)
             command = build_dump_from_file_start(self._row.name, server_id=generate_temporary_server_id())
             await self._connection.start_dump(*command)
         try:

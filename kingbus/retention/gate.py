@@ -14,6 +14,10 @@ EXPIRY_MARGIN_SECONDS: Final = 3600.0
 """The receiver stops waiting this long before the source may expire the file that it pulls, or halfway there if the
 source keeps its files for less than twice this time.
 """
+PAUSE_SECONDS_MAX: Final = 3600
+"""How long the source is asked to keep a dump that is not read."""
+ARCHIVE_PAUSE_SECONDS_MAX: Final = 2_000_000
+"""The same for a receiver that may wait for the archive. Its milliseconds must fit into 31 bits."""
 UNANSWERED_POLL_SECONDS: Final = 4.0
 DRAIN_BYTES: Final = 16 << 20
 """More than the sockets between a source and the relay hold."""
@@ -56,8 +60,9 @@ class ReceiverGate:
     `facts` and opens or closes their gates.
     """
 
-    def __init__(self, review: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, review: Callable[[], None] = lambda: None, *, has_archive: bool = False) -> None:
         self.review = review
+        self._has_archive = has_archive
         self.facts: Callable[[], PullFacts] = PullFacts
         self.waits_for: Sequence[str] = ()
         """The labels of the readers for which the gate is closed."""
@@ -81,6 +86,12 @@ class ReceiverGate:
     def is_purge_postponed(self) -> bool:
         """Whether files are kept for a reader, so that a full reserve is no error."""
         return bool(self._postponed_for)
+
+    def choose_longest_pause(self, source_keeps_seconds: int) -> int:
+        """Return how many seconds a dump must outlast unread. No wait lasts longer than the source keeps its files."""
+        if not self._has_archive:
+            return PAUSE_SECONDS_MAX
+        return max(PAUSE_SECONDS_MAX, min(source_keeps_seconds or ARCHIVE_PAUSE_SECONDS_MAX, ARCHIVE_PAUSE_SECONDS_MAX))
 
     def admits(self, size: int) -> bool:
         """Return whether a batch of `size` bytes may be proposed now."""

@@ -384,12 +384,12 @@ class SourceConnection:
         """
         return await self._run(self._questions.newest_binlog_end)
 
-    async def allow_long_pauses(self) -> None:
-        """Keep the source from ending the dump while the relay waits, which may take days if the archive is away.
+    async def allow_long_pauses(self, seconds: int) -> None:
+        """Keep the source from ending a dump that is not read, for so long.
 
-        A server purges no file that a dump has yet to send.
+        A server purges no file that a dump has yet to send. So a node that hangs keeps it from purging for as long.
         """
-        statement = "SET SESSION net_write_timeout = 2000000"  # Its milliseconds must fit into 31 bits.
+        statement = f"SET SESSION net_write_timeout = {seconds}"
         await self._run(lambda: self._questions.run_first_accepted_statement(statement))
 
     async def binlog_filters(self) -> dict[str, str] | None:

@@ -553,7 +553,7 @@ class ReplicationSessionRunner:
         """
         if self.pull_facts().is_awaited:
             return
-        await connection.allow_long_pauses()
+        await connection.allow_long_pauses(self._gate.choose_longest_pause(info.binlog_retention_seconds))
         if config.semi_sync and info.has_semi_sync and info.semi_sync:
             self._first_poll = await connection.pulse()
             self.hangs.begin(self.address, self._first_poll.semi_sync)

@@ -87,6 +87,29 @@ def test_relay_waits_for_a_missing_mount_also_after_a_restart(world: World) -> N
 
 
 @pytest.mark.thorough
+def test_source_keeps_an_unread_dump_no_longer_than_the_relay_may_wait(world: World) -> None:
+    site = Site(world, new_names(), 1, "performance_schema=ON")
+
+    def read_timeouts() -> list[int]:
+        rows = site.source.execute(
+            "SELECT variable_value FROM performance_schema.variables_by_thread JOIN performance_schema.threads "
+            "USING (thread_id) WHERE variable_name = 'net_write_timeout' AND processlist_command LIKE 'Binlog Dump%'"
+        )
+        return [int(each[0]) for each in rows]
+
+    def expect(cluster: KingbusCluster, retention: int, timeout: int) -> None:
+        site.source.execute(f"SET GLOBAL binlog_expire_logs_seconds = {retention}")
+        cluster.start_receiver(site.source)
+        wait_for(lambda: read_timeouts() == [timeout], what=f"a dump with a timeout of {timeout} s")
+        assert cluster.nodes[0].command("source", "stop").returncode == 0
+        wait_for(lambda: not read_timeouts(), what="the dump to end")
+
+    expect(site.cluster, 0, 2_000_000)
+    expect(site.cluster, 86400, 86400)
+    expect(world.cluster(count=1, directory="plain"), 0, 3600)
+
+
+@pytest.mark.thorough
 def test_new_leader_goes_on_waiting(world: World) -> None:
     site = Site(world, old_names(), 3)
     site.cluster.start_receiver(site.source, flavor="mariadb")

@@ -136,7 +136,7 @@ class SourceLink:
     async def introduce(self, *, replica_uuid: str) -> None:
         await self.wait()
 
-    async def allow_long_pauses(self) -> None:
+    async def allow_long_pauses(self, _seconds: int) -> None:
         await trio.lowlevel.checkpoint()
 
     async def settings(self) -> SourceSettings:

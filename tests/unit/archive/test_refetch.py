@@ -1,6 +1,7 @@
 """What a node remembers of files that were purged too early, and how it picks their bytes from a new dump."""
 
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -9,7 +10,7 @@ from kingbus.archive.errors import ArchiveStorageError
 from kingbus.archive.file_stream import BinlogFileToPacketConverter, create_binlog_file_parser
 from kingbus.archive.memory import ArchiveMemory, Remembered
 from kingbus.archive.owed import OwedFile
-from kingbus.archive.source_file import FileNotAtSourceError, OwedBytes
+from kingbus.archive.source_file import FileNotAtSourceError, OwedBytes, SourceFileReader
 from kingbus.archive.write_test import write_test_object
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import BINLOG_FILE_MAGIC
@@ -97,6 +98,13 @@ def test_another_file_of_the_same_name_is_refused() -> None:
     owed.row.start.created += 1
     with pytest.raises(FileNotAtSourceError, match="another file"):
         pick(owed, file)
+
+
+async def test_a_fetch_that_hangs_keeps_the_source_from_purging_for_only_an_hour() -> None:
+    connection = Mock(allow_long_pauses=AsyncMock(), start_dump=AsyncMock())
+    open_source = AsyncMock(return_value=(connection, Mock(checksum="CRC32")))
+    await SourceFileReader(describe(*files_of(2)), open_source, is_compressed=False).read(len(BINLOG_FILE_MAGIC))
+    connection.allow_long_pauses.assert_awaited_once_with(3600)
 
 
 def test_write_test_leaves_nothing_and_refuses_a_bare_mount_point(tmp_path: Path) -> None:
