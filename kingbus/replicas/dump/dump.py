@@ -445,35 +445,32 @@ class _BinlogDumpSender:
             if self._out.can_send_from_file and session.can_send_row_unchanged(row, first, file):
                 await self._send_whole_batch(row, file)
             else:
-                batch = await self._read_batch_cached(row)
-                try:
-                    await self._send_selected_packets(
-                        session.select_pieces_to_send(row, batch, first, file, state), batch, row
-                    )
-                except UnfilterableTransactionError as error:
-                    raise await self._build_unfilterable_error(error, row, batch) from None
-                except SharedPositionError as error:
-                    raise build_shared_position_error(self._request.get_shown_name(file), error.start) from None
+                await self._select_and_send(row, first, file)
         self._index, self._packet = row.index, row.batch_row.packets
         self._progress.file, self._progress.position = file.served_name, session.position
         return True
 
+    async def _select_and_send(self, row: IndexedBatchMetadata, first: int, file: FileRow) -> None:
+        """Read the batch, and send what the reader needs of it from the packet `first` on."""
+        state, batch = self._relay.state, await self._read_batch_cached(row)
+        try:
+            await self._send_selected_packets(
+                self.session.select_pieces_to_send(row, batch, first, file, state), batch, row
+            )
+        except UnfilterableTransactionError as error:
+            raise await self._build_unfilterable_error(error, row, batch) from None
+        except SharedPositionError as error:
+            raise build_shared_position_error(self._request.get_shown_name(file), error.start) from None
+
     async def _end_at_reader_stop(self, row: IndexedBatchMetadata, first: int, file: FileRow) -> None:
         """If the batch has a transaction that this reader would misread, send what precedes it, and end the dump."""
-        state = self._relay.state
-        for stop in select_stops_in_batch(state.reader_stops, self._request, file, row.batch_row):
+        for stop in select_stops_in_batch(self._relay.state.reader_stops, self._request, file, row.batch_row):
             batch = await self._read_batch_cached(row)
             packet = batch.find_packet_at_position(stop.position)
             if packet is None or packet < first or self.session.skips(batch.last_gtid_before_packet(packet + 1)):
                 continue
             if packet > first:
-                row = truncate_batch_at_position(row, batch, stop.position)
-                try:
-                    await self._send_selected_packets(
-                        self.session.select_pieces_to_send(row, batch, first, file, state), batch, row
-                    )
-                except UnfilterableTransactionError as error:
-                    raise await self._build_unfilterable_error(error, row, batch) from None
+                await self._select_and_send(truncate_batch_at_position(row, batch, stop.position), first, file)
             await self._out.flush()
             raise build_stop_error(stop)
 

@@ -1,4 +1,7 @@
-"""Libraries that resume inside a transaction get exactly the rest of its rows, and a changed list splits none."""
+"""Libraries that resume inside a transaction get exactly the rest of its rows, and a changed list splits none.
+
+Nor does a reader stop.
+"""
 
 import struct
 
@@ -13,10 +16,11 @@ from kingbus.binlog.header import FLAG_ARTIFICIAL_EVENT, EventHeader
 from kingbus.filtering import open_transaction
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.mysql.programs import ClientProgram
+from kingbus.pb.command_pb2 import ReaderStop, SourceChoice
 from kingbus.replicas.dump import dump
 from tests.support.archived_node import ArchivedNode, small_chunks
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids
-from tests.support.relay_node import RelayNode, Replica, by_position
+from tests.support.relay_node import RelayNode, Replica, by_gtid, by_position
 
 NAME = "binlog.000001"
 BEGIN, XID = (Type.QUERY, bytes(13) + b"\0BEGIN"), (Type.XID, bytes(8))
@@ -233,3 +237,43 @@ async def test_changed_list_takes_effect_at_the_next_transaction(monkeypatch, si
     assert [row for row, _ in decode(reader.events)] == expected + [
         row for row in rows[9:] if row[0] in (later or "ab")
     ]
+
+
+def write(*changes):
+    return [BEGIN, *statement(*changes), XID]
+
+
+def stop_at_second_transaction(node, file):
+    position = next(event.end for event in file.events[2:] if event.ends)
+    stop = ReaderStop(epoch=1, file_name=NAME, position=position, schema="shop", table="b", reason="other columns")
+    node.relay.state.choice = SourceChoice(reader_stops=[stop])
+
+
+@pytest.mark.parametrize("size", [1, 4, 100])
+@pytest.mark.parametrize("is_archived", [False, True])
+async def test_only_readers_that_would_get_the_row_stop(monkeypatch, size, is_archived):
+    small_chunks(monkeypatch, 70 * size)
+    held, file = node_with(write("a:1"), write("a:2", "b:3"), write("a:4"), size=size)
+    node = ArchivedNode(held)
+    if is_archived:
+        await node.archive_all()
+        node.purge(1)
+    stop_at_second_transaction(held, file)
+    for request, rows, is_stopped in (
+        (by_position(NAME, **LIBRARY), ["a:1"], True),
+        (by_position(NAME, **LIBRARY, tables=TablePatterns.parse("shop.b")), [], True),
+        (by_position(NAME, **LIBRARY, tables=TablePatterns.parse("shop.a")), ["a:1", "a:2", "a:4"], False),
+        (by_gtid(""), ["a:1"], True),
+        (by_gtid("a:1"), [], True),
+        (by_gtid("a:1-2"), ["a:4"], False),
+    ):
+        reader = await node.dump(request)
+        assert [row for row, _ in decode(reader.events)] == rows
+        assert "other columns" in reader.refusal.message if is_stopped else reader.finished
+
+
+async def test_shared_position_is_refused_also_in_a_batch_with_a_stop():
+    node, file = node_with(compressed(write(*["a:1"] * 1000)), write("b:2"))
+    _, shared = decode((await read(node, 4, "shop.a")).events)[-1]
+    stop_at_second_transaction(node, file)
+    assert "inside a compressed transaction" in (await read(node, shared, "shop.*")).refusal.message

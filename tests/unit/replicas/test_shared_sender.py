@@ -11,6 +11,7 @@ import trio.testing
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from kingbus.pb.command_pb2 import ReaderStop, SourceChoice
 from kingbus.replicas.dump import next_packets, shared_sender
 from kingbus.replicas.dump.dump import run_binlog_dump
 from kingbus.replicas.dump.request import STATE_ALL_SENT, STATE_SENDING, DumpRequest
@@ -401,3 +402,17 @@ async def test_event_broadcast_keeps_packets_intact_when_socket_buffers_fill(*, 
         for reader in readers:
             reader.scope.cancel()
         await trio.testing.wait_all_tasks_blocked(0.01)  # all sockets are closed
+
+
+async def test_reader_stop_ends_a_dump_that_is_served_together() -> None:
+    feed, replica = one_transaction(), Together(waiting(is_server=True))
+    async with sending(feed) as (sender, nursery):
+        await attached(feed, sender, nursery, replica)
+        assert replica.at_once
+        state, sent = feed.node.relay.state, replica.stored
+        stop = ReaderStop(epoch=1, file_name=state.visible.file_name, position=state.visible.position)
+        state.choice = SourceChoice(reader_stops=[stop])
+        commit(feed)
+        await trio.testing.wait_all_tasks_blocked()
+        assert replica.refusal is not None
+        assert replica.stored == sent
