@@ -72,6 +72,9 @@ class ReceiverGate:
         self._paused_since: float | None = None
         self._last_pause: tuple[float, Sequence[str]] = -math.inf, ()
         self._bytes_to_drain = 0
+        self._has_missed_poll = False
+        self.may_dump_be_dead = False
+        """Whether the source is back after it has been away. A receiver that reads nothing cannot see its dump end."""
 
     def set(self, waits_for: Sequence[str], *, postponed_for: Sequence[str], archive_fault: str) -> None:
         """Name the readers for which the gate is closed, and those for which files are kept in a full reserve.
@@ -116,7 +119,7 @@ class ReceiverGate:
             self._paused_since = trio.current_time()
 
     def end_pause(self) -> None:
-        self._paused_since = None
+        self._paused_since, self.may_dump_be_dead = None, False
 
     def forget_reader(self, label: str) -> None:
         """Stop naming a reader that has been given up."""
@@ -126,9 +129,14 @@ class ReceiverGate:
     def note_poll(self) -> None:
         """Record that the source has answered a poll, which it gets every second while the gate is closed."""
         self._polled_at, self._bytes_to_drain = trio.current_time(), 0
+        self.may_dump_be_dead |= self._has_missed_poll
+        self._has_missed_poll = False
+
+    def note_missed_poll(self) -> None:
+        self._has_missed_poll = True
 
     def end_session(self) -> None:
-        self._polled_at, self._bytes_to_drain = math.inf, 0
+        self._polled_at, self._bytes_to_drain, self._has_missed_poll = math.inf, 0, False
         self.end_pause()
 
     def pace(self) -> SourcePace:
@@ -174,8 +182,8 @@ def _build_archive_outage_problem(address: str, fault: str) -> Problem:
         cause=fault,
         action=action,
         advice="make the archive writable: the relay then goes on by itself. A failover would now lose what the relay "
-        "lacks. If readers cannot wait, raise reserve-data-size in every member's file, and restart one member at a "
-        "time. Without the disk space for that, remove the section `archive` in the same way, which leaves a gap in "
-        "the archive",
+        "lacks, and the source cannot purge those files, so watch its disk. If readers cannot wait, raise "
+        "reserve-data-size in every member's file, and restart one member at a time. Without the disk space for that, "
+        "remove the section `archive` in the same way, which leaves a gap in the archive",
         effect=Effect.NONE,
     )

@@ -197,6 +197,7 @@ class SourceSettingsWatcher:
                 raise
             except KingbusError as error:
                 _log.info("querying the source's settings again", reason=str(error))
+                self._gate.note_missed_poll()
             finally:
                 connection.close()
             self._monitor.record_semi_sync_poll(None)

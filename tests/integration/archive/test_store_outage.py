@@ -110,6 +110,29 @@ def test_source_keeps_an_unread_dump_no_longer_than_the_relay_may_wait(world: Wo
 
 
 @pytest.mark.thorough
+def test_waiting_relay_keeps_a_restarted_source_from_purging(world: World) -> None:
+    site = Site(world, new_names(), 1)
+    site.cluster.start_receiver(site.source)
+    wait_archived(site.cluster, 1)
+    site.wait_remembered()
+    site.unmount()
+    for _ in range(3):
+        site.fill_reserve()
+    Operator(site.cluster.nodes[0]).sees("pull-held", severity="degraded")
+
+    site.source.kill9()
+    site.source.start()
+    dumps = "SELECT 1 FROM information_schema.processlist WHERE state = 'Sending to client' AND time > 1"
+    wait_for(lambda: site.source.execute(dumps), what="a dump that waits", explain=site.cluster.logs)
+    files = site.source.binlog_files()
+    site.source.execute("PURGE BINARY LOGS TO %s", files[-1])
+    site.mount()
+    site.require_archived(site.source.binlog_files()[:-1])
+    assert len(site.source.binlog_files()) > 1
+    site.cluster.wait_for_gtids(site.source.gtid_executed(), site.source)
+
+
+@pytest.mark.thorough
 def test_new_leader_goes_on_waiting(world: World) -> None:
     site = Site(world, old_names(), 3)
     site.cluster.start_receiver(site.source, flavor="mariadb")
