@@ -327,7 +327,7 @@ def test_advice_to_accept_errant_transactions_promotes_the_replica(world: World)
     assert "--as USER --accept-errant" in listed.stdout, listed
 
     refused = estate.promote(new, "--hook", "echo moved the application")
-    (advice,) = re.findall(r"kingbus (source failover .* --accept-errant [\w:-]+)", refused.stderr)
+    (advice,) = re.findall(r".*kingbus (source failover .*? --accept-errant [\w:-]+)", refused.stderr)
     done = run_kingbus(*shlex.split(advice), environment=estate.environment(), seconds=200)
     assert (done.returncode, "moved the application" in done.stderr) == (0, True), done
     estate.source, estate.replicas = new, [other]

@@ -183,7 +183,8 @@ def _find_errant(case: CandidateSourceServer) -> _Errant | None:
     elif later is not None and later.unread_from:
         text += f". The relay is looking for later DDL in its binary log, and has read up to {later.unread_from}"
         is_open = True
-    lead = "They may need no gap, so first wait for the relay's next attempt, or repeat the command. " * is_open
+    wait = "They may need no gap, so first wait for the relay's next attempt, or repeat the command. "
+    lead = wait if is_open else ""
     is_proven = later == LaterDdl()
     if unsent:
         advice = f"Only if readers can do without them, like an account: {relay}"
