@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
@@ -17,7 +18,7 @@ from kingbus.relay.served_rows import ReadOnlyChannelState
 from kingbus.replicas.dump.file_heads import is_in_head
 from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest, refused
 from kingbus.replicas.dump.unreceived_files import get_previous_file
-from kingbus.state.gaps import follows_accepted_gap
+from kingbus.state.gaps import follows_accepted_gap, missing_before
 from kingbus.state.rising_names import get_next_file_name, split_base_name_and_number
 from kingbus.state.used_names import BinlogNameRange
 
@@ -89,7 +90,12 @@ def _may_be_same_server(epoch: int, state: ReadOnlyChannelState) -> bool:
     """Return whether the files before `epoch` are those of the same server: if it is the only one, or after a gap."""
     used = state.monotonic_file_names.used
     first = state.file(next(at for run, at in zip(used.runs, used.first_ordinals, strict=True) if run.epoch == epoch))
-    return len(state.source_uuids) == 1 or (first is not None and follows_accepted_gap(first))
+    if len(state.source_uuids) == 1 or first is None or not follows_accepted_gap(first):
+        return len(state.source_uuids) == 1
+    # A gap that stands for a new server's own transactions has the first GTIDs of that server.
+    gap = missing_before(first)
+    before = GtidSet.decode(state.previous_gtids(first)).subtract(gap).subtract(state.waived_gtids)
+    return gap.uuids() <= before.uuids()
 
 
 def _find_offset_in_run(name: str, run: BinlogNameRange) -> int | None:
