@@ -169,16 +169,14 @@ class PositionUpgrade:
         self._say(f"{len(connectors)} connectors stop at {end[0]}:{end[1]}, and one keeps running")
 
     def _wake_after_change(self, connector: Connector) -> Connector:
-        """Start a connector that only the release has served, and follow the advice if its offset fits both servers.
-
-        Before 0.8.0 a relay kept no record of a connector without a UUID, so it may as well come from the new source.
-        """
+        """Start a connector that only the release has served, and follow the advice if its offset fits both servers."""
         stored = connector.offset()
         connector.start()
         wait_for(lambda: connector.has_ended() or connector.offset() != stored, what="an answer", seconds=60)
         if connector.has_ended():
-            if self._has_places:
-                self._violated(f"{connector.name} is refused, although the release has recorded it")
+            events = self._standby.execute("SHOW BINLOG EVENTS IN %s", stored[0])
+            if not any(each[1] == stored[1] for each in events):
+                self._violated(f"{connector.name} is refused, although the new source has no event at {stored}")
             self._say(f"{connector.name} is told to use the name {connector.take_advised_name()}")
             connector.start()
         return connector

@@ -42,7 +42,9 @@ class Scene:
         create = f"kingbus user create cdc --role replication --queries-as {ADMIN} --password-file FILE"
         self.operator.follows(create, file=file)
         self.login = {"host": "127.0.0.1", "port": self.node.listen_port, "user": "cdc", "password": _PASSWORD}
-        self.start_offset = wait_for(self.ask_position, what="a position", tolerate=(pymysql.MySQLError,))
+        file, position = wait_for(self.ask_position, what="a position", tolerate=(pymysql.MySQLError,))
+        # Green's first file has that name and position too, so the plain name will have two meanings.
+        self.start_offset = f"e1-{file}", position
         self.ids: list[int] = []
         self.delivers(self.blue)
 
