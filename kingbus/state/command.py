@@ -29,6 +29,8 @@ sources, compressed connections and the source's server variables. Version 3 add
 """
 MIN_VERSION_FOR_READER_STOPS: Final = 21
 """The lowest format version of Raft log commands that can stop readers at a transaction of a new source."""
+MIN_VERSION_FOR_GAPS_IN_SHARED_DOMAINS: Final = 21
+"""The lowest format version whose leaders resume at the right place after a gap for MariaDB's errant transactions."""
 MIN_VERSION_FOR_HARMLESS_GTIDS: Final = 20
 """The lowest format version of Raft log commands that can record which transactions change no data."""
 MIN_VERSION_FOR_REVIEWS: Final = 20

@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.api.errors import ConflictError, SourceRefusedError, UnavailableError
+from kingbus.admin.api.errors import MEMBER_TOO_OLD, ConflictError, SourceRefusedError, UnavailableError
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.gtid_texts import split_into_arguments
@@ -44,7 +44,7 @@ from kingbus.state.choice import (
     get_gtids_skipped_by_recovery,
     record_gtids_skipped_in_restore,
 )
-from kingbus.state.command import MIN_VERSION_FOR_FILES_BEFORE_GAP
+from kingbus.state.command import MIN_VERSION_FOR_FILES_BEFORE_GAP, MIN_VERSION_FOR_GAPS_IN_SHARED_DOMAINS
 
 _log = get_logger("admin")
 
@@ -296,6 +296,12 @@ class GtidGapResolver:
         passed = GtidSet()
         if errant_at is not None:
             missing, passed = create_server_gtid_comparer(info).plan_gap_for_errant(missing, state.executed)
+        if passed and self._receiver.records.lowest_version() < MIN_VERSION_FOR_GAPS_IN_SHARED_DOMAINS:
+            raise UnavailableError(
+                "a gap in a MariaDB domain that two servers share needs a later version of kingbus than a member runs",
+                hint="upgrade every member first",
+                code=MEMBER_TOO_OLD,
+            )
         with self._receiver.suspend_replication():
             # The gap comes first, because any leader would go on past transactions that are merely accepted.
             await self._propose(Command(accept_gap=AcceptGap(gtids=missing.encode(), keeps_files=keeps)))
