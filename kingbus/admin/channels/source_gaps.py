@@ -14,7 +14,8 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.api.errors import MEMBER_TOO_OLD, ConflictError, SourceRefusedError, UnavailableError
+from kingbus.admin.api.codes import MEMBER_TOO_OLD
+from kingbus.admin.api.errors import ConflictError, SourceRefusedError, UnavailableError
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.gtid_texts import split_into_arguments
