@@ -15,7 +15,7 @@ from kingbus.admin.keys import cluster_key
 from kingbus.admin.members import join_tokens, listed_nodes, stopping
 from kingbus.admin.service import forwarding
 from kingbus.admin.status import backlogs, cluster_status, history
-from kingbus.archive import reads, sharing
+from kingbus.archive import reads, refetch, sharing
 from kingbus.daemon import authentication, duties, peer_entries
 from kingbus.daemon.comparison import comparer
 from kingbus.daemon.configured import file_offers
@@ -56,6 +56,7 @@ FOR_MEMBERS = {
     forwarding.FORWARD_RPC_METHOD,
     replica_tracker.RETENTION_RPC_METHOD,
     reads.ARCHIVE_READS_RPC_METHOD,
+    refetch.OWED_FILES_RPC_METHOD,
     sharing.HOLDINGS_RPC_METHOD,
     cluster_status.STATUS_RPC_METHOD,
     cluster_status.EXIT_REPORT_RPC_METHOD,
