@@ -371,11 +371,12 @@ def _iter_raft_recorded_problems(choice: SourceChoice | None) -> Iterator[Proble
             code=ProblemCode.UNPROVEN,
             subject=choice.address,
             text=f"readers get error 1236 instead of wrong rows, because {describe_reader_stops(choice.reader_stops)}",
-            action="once the readers have stopped, make the same changes at each replica and stop the connectors, or "
-            f"give them a new snapshot. Only then: {command}",
-            advice="wait until each reader has stopped. Make the same changes at each replica and stop the connectors, "
-            f"or give them a new snapshot. Only then: `{command}`. Afterwards start the replicas again, and the "
-            "connectors so that they read the schema anew",
+            action="once the readers have stopped, make these tables at each replica exactly as they are at the source "
+            f"and stop the connectors, or give them a new snapshot. Only then: {command}",
+            advice="wait until each reader has stopped. Compare SHOW CREATE TABLE at the source and at each replica, "
+            "since the log does not show every difference. Make the tables alike and stop the connectors, or give them "
+            f"a new snapshot. Only then: `{command}`. Afterwards start the replicas again, and the connectors so that "
+            "they read the schema anew",
         )
     if (promotion := get_unfinished_promotion(choice)) is not None:
         finish = format_promotion_command(promotion.candidate)

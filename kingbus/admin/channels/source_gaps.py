@@ -259,8 +259,8 @@ class GtidGapResolver:
         Raises ConflictError unless `gtids` is exactly the missing set, so that no available transaction is dropped.
         Also raises it while the relay replicates from another server (`running`) that has the transactions. If the
         source itself has lost transactions, `gtids` must instead be that lost set. They may also be the errant
-        transactions for which a new server is refused, or the own ones of a server that will never get some of the
-        relay's, which are then given up.
+        transactions for which a new server is refused, or the own ones of a server whose history is unproven or that
+        will never get some of the relay's, which are then given up.
         """
         differs = self._find_history_difference(gtids, running=running)
         if differs is not None:
@@ -328,7 +328,7 @@ class GtidGapResolver:
         """Return the server that is refused with the offer of the gap `gtids`, and what it lacks of the relay's."""
         state, inquiry = self._relay.state, self._receiver.inquiry
         wanted, found = gtids.subtract(state.executed), list[tuple[SourceInfo, GtidSet]]()
-        context = SourceDecisionContext(is_failover=True, is_requested_by_operator=True)
+        context = SourceDecisionContext(is_failover=True, is_requested_by_operator=True, is_planned=True)
 
         async def check(login: SourceLoginParameters) -> None:
             with contextlib.suppress(KingbusError):
@@ -343,7 +343,7 @@ class GtidGapResolver:
                     )
                     decision, now = examined.source_decision, examined.report.info
                     offered, stray = decision.errant or GtidSet(), GtidSet()
-                    if now is not None and decision.code == SourceDecisionCode.STRAY:
+                    if now is not None and decision.code in {SourceDecisionCode.STRAY, SourceDecisionCode.UNPROVEN}:
                         offered = create_server_gtid_comparer(now).find_local_writes_missing_at_relay(state.executed)
                         stray = _gtids_missing_on_server(examined)
                     if now is None or decision.allows_replication or not offered.contains(kept):

@@ -636,7 +636,7 @@ def _describe_anonymous_part(examined: ServerExamination) -> str:
     known, info = examined.relay_source_state, examined.report.info
     assert info is not None
     part = known.anonymous_part
-    if known.has_settled_on(info):
+    if known.has_settled_on(info) or known.is_at_takeover_gap:
         return ""
     if part.has_anonymous_changes:
         return f"{info.address} {part.describe(GtidSet())}"

@@ -106,6 +106,24 @@ def test_changes_that_green_no_longer_sends_are_named_and_the_printed_command_go
     pair.expect([3, 4, 5, 9])
 
 
+def test_the_first_offer_for_changes_that_green_no_longer_sends_stops_the_readers(world):
+    pair = Pair(world)
+    pair.green.execute("INSERT INTO shop.t (id) VALUES (100)")
+    set_mode(pair.green, "ON_PERMISSIVE")
+    pair.change_blue_and_relay()
+    pair.take_over()
+    text = " ".join(pair.fail_over().stderr.split())
+    offer = re.search(r"Go on with a gap: .*?kingbus (source stop), kingbus (.+?), kingbus (.+?)\. ", text)
+    for command in offer.groups():
+        pair.scene.command(*command.split())
+    insert(pair.green, 10)
+    node, last = pair.scene.node, f"{pair.green.server_uuid()}:2"
+    wait_for(lambda: node.receiver_status()["current_gtid"] == last, what="green's row", explain=node.receiver_status)
+    with pytest.raises(OperationalError, match="1236"):
+        read(pair.scene, pair.offset)
+    assert read(pair.scene, pair.green.gtid_executed().replace(":1-2", ":1")) == [10]
+
+
 def test_another_leader_goes_on_inside_the_mixed_file_after_an_unproven_switch(world):
     pair = Pair(world)
     pair.blue.execute("CREATE TABLE shop.large (id INT, data LONGBLOB)")

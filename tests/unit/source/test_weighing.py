@@ -383,7 +383,9 @@ def test_advice_for_other_columns_keeps_the_earlier_options() -> None:
     refused = decide_source_action(known, replace(report, proof=proof), context)
     assert (refused.action, WIDER_TEXT in refused.text) == ("stop", True)
     options = f"--accept-errant {B}:1-2 --leave-out {B}:3 --accept-loss --accept-unproven"
-    assert commands_in(refused.advice) == [f"kingbus source failover --to a:1 {options}"]
+    gap, _, last = commands_in(refused.advice)
+    assert gap.startswith("kingbus source accept-gap ") and gap.endswith(":1-3")
+    assert last == f"kingbus source failover --to a:1 {options}"
     advised = replace(context, accepts_unverified_history=True)
     assert decide_source_action(known, replace(report, proof=None), advised).action == "change"
 

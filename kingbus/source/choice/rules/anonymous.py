@@ -3,17 +3,23 @@
 from kingbus.binlog.gtid import GtidSet
 from kingbus.source.choice.columns import name_tables_with_differences
 from kingbus.source.choice.rules.case import CandidateSourceServer, SourceRuleExplanation
-from kingbus.source.choice.rules.remedies import advise_accepting_unproven, advise_failover, list_consents
+from kingbus.source.choice.rules.remedies import (
+    advise_accepting_unproven,
+    advise_failover,
+    advise_safe_way,
+    list_consents,
+)
 from kingbus.source.choice.weighing import advise_on_other_columns
 
 
 def _is_decided(case: CandidateSourceServer) -> bool:
     """Return whether the request accepts the anonymous transactions, or a failover has settled that.
 
-    Like other columns, they hold up no failover in an outage.
+    Like other columns, they hold up no failover in an outage, and no reader gets past a gap without them.
     """
     is_urgent = case.context.is_failover and not case.must_have_same_columns
-    return is_urgent or case.context.accepts_unverified_history or case.known.has_settled_on(case.info)
+    is_accepted = case.context.accepts_unverified_history or case.known.is_at_takeover_gap
+    return is_urgent or is_accepted or case.known.has_settled_on(case.info)
 
 
 def _find_undecided_gtids(case: CandidateSourceServer) -> GtidSet:
@@ -47,8 +53,8 @@ def check_anonymous_changes(case: CandidateSourceServer) -> SourceRuleExplanatio
     is_unproven = case.known.anonymous_part.has_anonymous_changes or bool(case.other_columns)
     consents = list_consents(case.known, case.context, left_out=_find_undecided_gtids(case), unproven=is_unproven)
     advice = (
-        f"To go on without them: {advise_failover(case, consents)}. Unless readers have these changes already, they "
-        f"then need a new snapshot of the tables that were changed. "
+        f"{advise_safe_way(case)}. Only if readers have these changes already, or get a new snapshot of the tables "
+        f"that were changed, go on without them: {advise_failover(case, consents)}. "
         f"{advise_on_other_columns('Before you go on past a change of columns')}"
     )
     if case.other_columns:

@@ -19,6 +19,7 @@ from kingbus.source.choice.rules.case import CandidateSourceServer, SourceRuleEx
 from kingbus.source.choice.rules.remedies import (
     READ_OLD_SERVER_ADVICE,
     advise_accepting_unproven,
+    advise_safe_way,
     get_rebuild_effect,
     seed_command,
 )
@@ -138,7 +139,8 @@ def _check_other_columns(case: CandidateSourceServer) -> SourceRuleExplanation |
         cause = "the statement was not found among the transactions that readers will get"
     return SourceRuleExplanation(
         f"{case.address} has other columns in {name_tables_with_differences(case.other_columns)}, and {cause}",
-        advise_on_missing_statement(advise_accepting_unproven(case)),
+        f"{advise_safe_way(case)}. These steps keep the readers instead. "
+        + advise_on_missing_statement(advise_accepting_unproven(case)),
     )
 
 

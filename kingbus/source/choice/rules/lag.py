@@ -6,7 +6,7 @@ from kingbus.gtid_texts import split_into_arguments
 from kingbus.problems import Effect
 from kingbus.source.choice.differences import is_source_safe_without_gtids
 from kingbus.source.choice.rules.case import CandidateSourceServer, SourceRuleExplanation
-from kingbus.source.choice.rules.remedies import advise_gap_for, get_rebuild_effect, seed_command
+from kingbus.source.choice.rules.remedies import advise_takeover_gap, get_rebuild_effect, seed_command
 from kingbus.texts import quote_shell_word
 
 _ATTACH_REPLICA_COMMAND: Final = "kingbus replica sql --user USER"
@@ -39,14 +39,7 @@ def check_unrecoverable_gtids(case: CandidateSourceServer) -> SourceRuleExplanat
             "does not replicate, so it will not get them. Let it replicate them from the relay "
             f"(`{_ATTACH_REPLICA_COMMAND}`), and detach it again.{_semi_sync_off_advice(case)}"
         )
-    if case.known.is_at_takeover_gap:
-        way += " Readers stop at the accepted gap anyway."
-    elif case.own_unrelayed_gtids:
-        way += f" {advise_gap_for(case, case.own_unrelayed_gtids)}."
-    else:
-        way += (
-            " For a gap, at which all readers stop, let it commit a transaction first; this error then names the gap."
-        )
+    way += f" {advise_takeover_gap(case)}."
     if case.sets.empty_transactions_fill_gaps and not case.is_managed:
         way += " To rebuild the replicas instead, commit empty transactions with these GTIDs there."
     return SourceRuleExplanation(

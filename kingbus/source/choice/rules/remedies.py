@@ -68,6 +68,21 @@ def advise_gap_for(case: CandidateSourceServer, gtids: GtidSet) -> str:
     return advise_gap(accept if known.config.started else f"{accept}, `kingbus source start`")
 
 
+def advise_takeover_gap(case: CandidateSourceServer) -> str:
+    """Advise a gap in place of what the server has written since it took over."""
+    if case.known.is_at_takeover_gap:
+        return "Readers stop at the accepted gap anyway"
+    if own := case.own_unrelayed_gtids.union(case.known.newly_accepted_gtids).subtract(case.known.anonymous_part.gtids):
+        return advise_gap_for(case, own)
+    return "For a gap, at which all readers stop, let it commit a transaction first; this error then names the gap"
+
+
+def advise_safe_way(case: CandidateSourceServer) -> str:
+    """Advise what needs no knowledge of the readers: a gap at a server that has taken over, and otherwise another."""
+    has_taken_over = case.is_at_address or case.appears_promoted or case.own_unrelayed_gtids
+    return advise_takeover_gap(case) if has_taken_over else "Choose another server (`kingbus source candidates`)"
+
+
 def advise_accepting_errant(
     case: CandidateSourceServer, errant: GtidSet, *, leaves_out: bool = False, is_unproven: bool = False
 ) -> str:
