@@ -9,6 +9,7 @@
 | `table_history` | what happened to one table and its columns between two points |
 | `alterations` | what the clauses of an ALTER TABLE do to columns and rows |
 | `additions` | the DDL whose order against other writes does not matter |
+| `dependence` | the statements whose result may depend on an addition |
 | `redefinitions` | which columns a statement can have changed |
 | `column_specs` | the definition of one column |
 | `reach` | the functions that a change calls, and the tables or views that it reads |

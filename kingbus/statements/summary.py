@@ -18,7 +18,6 @@ from kingbus.binlog.payload import TransactionPayloadDecompressor
 from kingbus.binlog.table_map import read_schema_and_table
 from kingbus.mysql.providers import Provider
 from kingbus.statements.additions import Addition, read_addition
-from kingbus.statements.parser import StatementEffect
 from kingbus.statements.reach import find_referenced_objects
 from kingbus.statements.redefinitions import Redefinition, list_redefinitions
 from kingbus.statements.statement import (
@@ -83,12 +82,6 @@ def _find_providers(table: QualifiedTableName) -> frozenset[Provider]:
 
 def is_provider_table(table: QualifiedTableName) -> bool:
     return bool(_find_providers(table))
-
-
-def may_define_objects(statement: ParsedBinlogStatement) -> bool:
-    """Return whether the statement may be DDL on anything but accounts and a provider's tables."""
-    is_ddl = statement.effect in {StatementEffect.DEFINES, StatementEffect.EMPTIES, StatementEffect.ALTERS}
-    return statement.is_unparsable or (is_ddl and summarize_statement(statement).weight is Weight.CHANGE)
 
 
 def unpack_compressed_events(events: Iterable[bytes]) -> Iterator[bytes]:

@@ -1,4 +1,7 @@
-"""Looks for the old source's DDL that follows a new server's first change in that server's log, with GTIDs."""
+"""Looks for the old source's DDL that follows a new server's first change in that server's log, with GTIDs.
+
+DML that was logged as a statement counts as DDL here, if `statements.dependence` names it.
+"""
 
 import contextlib
 from typing import Final
@@ -53,9 +56,9 @@ class LaterDdlReader:
                 splitter = TransactionSplitter(start)
                 place = LogPlace(meta.file_name, meta.start_position, start.created, start.checksum_algorithm)
             for part in split_batch(splitter, batch):
-                for number, text in part.iter_ddl(np.ones(len(part), np.bool_)):
+                for number, text in part.iter_dependent(np.ones(len(part), np.bool_)):
                     gtid = ComparableTransactionPrefix(event=next(part.read_events(number))).gtid
-                    self._found[gtid] = text
+                    self._found.setdefault(gtid, text)
                     if served.contains_gtid(*gtid):
                         return False
             self._next = place._replace(position=meta.visible_position) if meta.visible_packets else place

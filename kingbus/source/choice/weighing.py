@@ -8,7 +8,7 @@ data. It needs no decision. Every other transaction is named, and the operator d
 
 Readers can get the new server's changes only after the old server's later ones, which is not the order in which that
 server applied them. So the first offer is a gap, unless that order is proven not to matter: all of the changes are
-additions (see `statements.additions`), and the old server has logged no DDL since the first.
+additions (see `statements.additions`), and the old server has since logged nothing that `statements.dependence` names.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -55,7 +55,7 @@ def are_at_end(additions: Iterable[Addition], differences: Mapping[str, ColumnDi
 
 
 def describe_later_ddl(text: str) -> str:
-    return f"The old source has logged DDL since ({text}), which may have had another result at the new server"
+    return f"The old source has logged a statement since ({text}), which may have had another result at the new server"
 
 
 def advise_gap(commands: str) -> str:
@@ -64,7 +64,7 @@ def advise_gap(commands: str) -> str:
 
 def advise_on_additions(*, relay: str, leave_out: str) -> str:
     """Offer to relay changes whose order is proven not to matter. `leave_out` may be empty."""
-    advice = f"They only add indexes or last columns, and the old source has logged no DDL since. Relay them: {relay}"
+    advice = f"They only add indexes or last columns, on which no later statement depends. Relay them: {relay}"
     return f"{advice}. Only if readers must not get them, leave them out: {leave_out}" if leave_out else advice
 
 

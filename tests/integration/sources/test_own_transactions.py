@@ -121,11 +121,35 @@ def test_first_command_for_a_column_that_later_ddl_has_copied_gives_readers_an_e
     for each in (scene.green, scene.replica):
         each.wait_for_gtids(scene.blue.gtid_executed())
     scene.switch()
-    error = scene.wait_for_error("has logged DDL since (CREATE TABLE shop.next)")
+    error = scene.wait_for_error("has logged a statement since (CREATE TABLE shop.next)")
     refused = scene.node.command("source", "accept-gap", f"{scene.green.server_uuid()}:1-2")
     assert refused.returncode, "the second is a primary's write"
     scene.take_gap(error)
     assert scene.replica.execute("SELECT * FROM shop.t") == ((1,),)
+
+
+@pytest.mark.parametrize("values", ["SELECT * FROM shop.t", nightly("(id) VALUES (1)")])
+def test_added_column_is_relayed_unless_a_logged_statement_has_copied_it(
+    world: World, mariadb: Installation, values: str
+) -> None:
+    scene = BlueGreen(world, mariadb)
+    for table in ("t", "copy"):
+        scene.blue.execute(f"CREATE TABLE shop.{table} (id INT PRIMARY KEY)")
+    scene.write_at_blue()
+    scene.green.execute("SET GLOBAL gtid_domain_id = 7, SESSION gtid_domain_id = 7")
+    for default, table in enumerate(("t", "copy")):
+        scene.green.execute(f"ALTER TABLE shop.{table} ADD added INT DEFAULT {default}")
+    scene.blue.execute("SET binlog_format = MIXED")
+    scene.blue.execute("INSERT INTO shop.t (id) VALUES (1)")
+    scene.blue.execute(f"INSERT INTO shop.copy {values}")
+    for each in (scene.green, scene.replica):
+        wait_for(lambda each=each: each.execute("SELECT * FROM shop.copy"), what="the row")
+    scene.switch()
+    if "SELECT" in values:
+        scene.take_gap(scene.wait_for_error("has logged a statement since (INSERT shop.copy)"))
+    else:
+        scene.follow(scene.wait_for_error("They only add"))
+        wait_same_rows(scene.green, scene.replica)
 
 
 @pytest.mark.thorough

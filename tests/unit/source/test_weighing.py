@@ -188,8 +188,18 @@ LATER_DDL = [
     *(ALTER, INDEX, SWAP, TRUNCATE, TRIGGER, sql("CREATE TABLE shop.next LIKE shop.orders")),
     *(sql("CREATE TABLE other.n SELECT * FROM shop.orders"), sql("CREATE VIEW shop.v AS SELECT * FROM shop.orders")),
     replace(ROW, table="shop.next", creation="CREATE TABLE `next` (id INT) START TRANSACTION"),
+    *map(sql, ("INSERT INTO shop.o2 SELECT * FROM shop.orders", "/* app */ replace into shop.o2 table shop.orders")),
+    *map(sql, ("UPDATE shop.orders NATURAL JOIN shop.o2 SET a = 1", "DELETE FROM shop.orders LIMIT 1")),
+    *map(sql, ("SELECT shop.f()", "INSERT INTO shop.o2 VALUES (shop.now ())", "UPDATE shop.o2 SET a = `f`(1)")),
+    sql("INSERT INTO shop.o2 VALUES (1), ((SELECT COUNT(*) FROM shop.orders NATURAL JOIN shop.n))"),
+    replace(ROW, creation="INSERT INTO shop.o2 SELECT * FROM shop.orders"),
 ]
 LATER_WRITES = [ROW, UPDATE, replace(DELETE, is_compressed=True), STATEMENT, ANALYZE, PROVIDERS_DDL, sql("DROP USER u")]
+LATER_WRITES += [
+    *map(sql, ("UPDATE shop.orders SET a = NOW() WHERE id IN (1, 2)", "DELETE FROM shop.orders", "SAVEPOINT a")),
+    sql("INSERT IGNORE shop.orders (`limit`) VALUES ('select * from f(x)') ON DUPLICATE KEY UPDATE a = VALUES(a)"),
+    sql("INSERT INTO mysql.rds_history SELECT 1"),
+]
 
 
 def list_first_verbs(early: Sequence[Written], later: Sequence[Written], batch_bytes: int = 1 << 20) -> list[str]:
@@ -200,7 +210,7 @@ def list_first_verbs(early: Sequence[Written], later: Sequence[Written], batch_b
     written = [first, *own, *served, replace(TRUNCATE, tick=4000)]
     verdict = search(Log(BLUE, [first, *served]), Log(GREEN, written, created=EPOCH - 100), batch_bytes=batch_bytes)
     parts = (part for _, parts in Log(GREEN, served, has_gtids=True).iter_split(batch_bytes) for part in parts)
-    ddl = next((text for part in parts for _, text in part.iter_ddl(part.starts > 0)), "")
+    ddl = next((text for part in parts for _, text in part.iter_dependent(part.starts > 0)), "")
     known = relay(own_transactions=replace(sort(B, 1, early), later_ddl=LaterDdl(ddl)))
     both = verdict.advice, decide_source_action(known, green(len(early)), MOVED).advice
     for advice in both:

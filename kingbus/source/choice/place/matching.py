@@ -195,7 +195,8 @@ class LogMatcher:
     def _note_later_ddl(self, found: Transactions, file: int, is_served: NDArray[np.bool_]) -> None:
         if self.later_ddl is None and self.changes and self.changes[0].addition is not None:
             first = self.changes[0].start
-            for number, text in found.iter_ddl(is_served & ((found.starts > first.position) | (file > first.file))):
+            is_later = (found.starts > first.position) | (file > first.file)
+            for number, text in found.iter_dependent(is_served & is_later):
                 self.later_ddl = Spot(file, int(found.starts[number])), text
                 break
 

@@ -11,7 +11,6 @@ from numpy.typing import NDArray
 
 from kingbus.binlog.arrays import Int64Array
 from kingbus.binlog.checksum import CRC_BYTES
-from kingbus.binlog.errors import MalformedEventError
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.events import (
     QUERY_SCHEMA_LENGTH_OFFSET,
@@ -19,17 +18,17 @@ from kingbus.binlog.events import (
     QUERY_STATUS_VARS_OFFSET,
     TABLE_ID_BYTES,
 )
-from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET
+from kingbus.binlog.header import EVENT_HEADER_BYTES
 from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.source.choice.columns import LoggedTable, read_logged_tables
-from kingbus.statements.statement import QUERY_EVENT_TYPES, parse_query_event
-from kingbus.statements.summary import UNREAD, may_define_objects, summarize_statement
+from kingbus.statements.dependence import name_dependent_statement
+from kingbus.statements.statement import QUERY_EVENT_TYPES
 
 MICROSECONDS: Final = 1_000_000
 _SERVER_ID_OFFSET: Final = 5
-_CREATE: Final = b"CREA"
+_BOUNDARY_HEADS: Final = [int.from_bytes(each, "little") for each in (b"BEGI", b"COMM")]
 _EVENTS_MAX: Final = 1000
 _EVENT_BYTES_MAX: Final = 128 << 10
 _UNPACKED_MAX: Final = 200
@@ -61,8 +60,8 @@ class Transactions:
     """Reduces rising numbers of transactions to those that may be the last of them to change some table."""
     read_seconds: Callable[[], Int64Array]
     """Returns the time of each one's second event, which a replica logs again even without commit times."""
-    list_possible_ddl: Callable[[], list[int]]
-    """Returns the rising numbers of those that may have DDL, without parsing a statement."""
+    iter_dependent: Callable[[NDArray[np.bool_]], Iterator[tuple[int, str]]]
+    """Yields the number and the statement's name for the wanted ones whose result may depend on an addition."""
     server_version: str
     held_bytes: int
 
@@ -71,12 +70,6 @@ class Transactions:
 
     def read_tables(self, number: int) -> dict[str, LoggedTable]:
         return read_logged_tables(self.read_events(number), self.server_version)
-
-    def iter_ddl(self, is_wanted: NDArray[np.bool_]) -> Iterator[tuple[int, str]]:
-        """Yield the number and the name of each wanted transaction that `may_define_objects`."""
-        for number in self.list_possible_ddl():
-            if is_wanted[number] and (text := _name_ddl(self.read_events(number))):
-                yield number, text
 
     @property
     def keys(self) -> Int64Array:
@@ -92,6 +85,7 @@ class TransactionSplitter:
         self._version = start.server_version
         self._open: Transactions | None = None
         self._open_events: list[bytes] = []
+        self._open_dependent = ""
 
     def add(self, batch: DecodedEventBatch, packets: int) -> Iterator[Transactions]:
         """Yield the transactions that end in the first `packets` of the batch."""
@@ -106,13 +100,13 @@ class TransactionSplitter:
             if is_open and not len(firsts):
                 self._open = begun
                 return
-            events = self._open_events
+            events, dependent = self._open_events, self._open_dependent
             yield replace(
                 begun,
                 ends=ends[:1],
                 read_events=lambda _: iter(events),
                 select_last_of_tables=lambda numbers: numbers.tolist(),
-                list_possible_ddl=lambda: [0],
+                iter_dependent=lambda is_wanted: iter([(0, dependent)] if dependent and is_wanted[0] else []),
                 held_bytes=sum(map(len, events)),
             )
         whole = max(0, len(firsts) - is_open)
@@ -121,9 +115,13 @@ class TransactionSplitter:
             yield self._describe(batch, bounds[: whole + 1], starts[:whole], ends[1 : whole + 1])
         if whole < len(firsts):
             self._open, self._open_events = self._describe(batch, bounds[whole:], starts[whole:], ends[-1:]), []
+            self._open_dependent = ""
             self._keep_events(batch, int(firsts[-1]), packets)
 
     def _keep_events(self, batch: DecodedEventBatch, first: int, stop: int) -> None:
+        if not self._open_dependent:
+            found = self._iter_dependent(batch, np.array([first, stop]), np.ones(1, np.bool_))
+            self._open_dependent = next((text for _, text in found), "")
         kept = self._open_events
         room = _EVENT_BYTES_MAX - sum(map(len, kept))
         for event in islice(self._iter_events(batch, first, stop), _EVENTS_MAX - len(kept)):
@@ -138,6 +136,18 @@ class TransactionSplitter:
                 begin = int(batch.packet_offsets[packet]) + PACKET_EVENT_OFFSET
                 end = int(batch.packet_offsets[packet + 1]) - self._crc_bytes
                 yield bytes(batch.packets[begin : min(end, begin + _EVENT_BYTES_MAX)])
+
+    def _iter_dependent(
+        self, batch: DecodedEventBatch, bounds: Int64Array, is_wanted: NDArray[np.bool_]
+    ) -> Iterator[tuple[int, str]]:
+        packets = _list_statement_packets(batch, int(bounds[0]), int(bounds[-1]))
+        owners = np.searchsorted(bounds, packets, side="right") - 1
+        for packet, number in zip(packets.tolist(), owners.tolist(), strict=True):
+            if is_wanted[number]:
+                begin, end = batch.packet_offsets[packet : packet + 2].tolist()
+                event = bytes(batch.packets[begin + PACKET_EVENT_OFFSET : end - self._crc_bytes])
+                if text := name_dependent_statement(event):
+                    yield number, text
 
     def _describe(
         self, batch: DecodedEventBatch, bounds: Int64Array, starts: Int64Array, ends: Int64Array
@@ -156,38 +166,22 @@ class TransactionSplitter:
             read_events=lambda number: self._iter_events(batch, int(bounds[number]), int(bounds[number + 1])),
             select_last_of_tables=partial(_select_last_of_tables, batch, bounds),
             read_seconds=partial(_read_seconds, batch, bounds),
-            list_possible_ddl=partial(_list_possible_ddl, batch, bounds),
+            iter_dependent=partial(self._iter_dependent, batch, bounds),
             server_version=self._version,
             held_bytes=len(batch.packets),
         )
 
 
-def _list_possible_ddl(batch: DecodedEventBatch, bounds: Int64Array) -> list[int]:
-    """DDL has neither a table map nor an XID, except a CREATE TABLE ... SELECT that is logged with its rows."""
-    packets = np.arange(bounds[0], bounds[-1])
-    packets = packets[batch.event_start_mask[packets]]
-    types, owners = batch.event_types[packets], np.searchsorted(bounds, packets, side="right") - 1
-    has_rows = np.isin(owners, owners[types == EventType.TABLE_MAP])
-    is_dml = has_rows | np.isin(owners, owners[types == EventType.XID])
-    is_found = np.isin(types, list(QUERY_EVENT_TYPES)) & ~is_dml | (types == EventType.QUERY_COMPRESSED) & has_rows
-    queries = np.flatnonzero((types == EventType.QUERY) & is_dml)
-    events = batch.packet_offsets[packets[queries]] + PACKET_EVENT_OFFSET
+def _list_statement_packets(batch: DecodedEventBatch, first: int, stop: int) -> Int64Array:
+    """Return the packets that begin a query event other than BEGIN and COMMIT."""
+    packets = np.arange(first, stop)
+    packets = packets[batch.event_start_mask[packets] & np.isin(batch.event_types[packets], list(QUERY_EVENT_TYPES))]
+    queries = packets[batch.event_types[packets] == EventType.QUERY]
+    events = batch.packet_offsets[queries] + PACKET_EVENT_OFFSET
     skipped = batch.read_integers_at(events + QUERY_STATUS_LENGTH_OFFSET, 2)
     skipped += batch.read_integers_at(events + QUERY_SCHEMA_LENGTH_OFFSET, 1)
-    heads = batch.read_integers_at(events + QUERY_STATUS_VARS_OFFSET + skipped + 1, len(_CREATE))
-    is_found[queries] = heads == int.from_bytes(_CREATE, "little")
-    numbers: list[int] = np.unique(owners[is_found]).tolist()
-    return numbers
-
-
-def _name_ddl(events: Iterator[bytes]) -> str:
-    try:
-        for event in events:
-            if event[EVENT_TYPE_OFFSET] in QUERY_EVENT_TYPES and may_define_objects(found := parse_query_event(event)):
-                return summarize_statement(found).text
-    except MalformedEventError, IndexError:
-        return UNREAD.text
-    return ""
+    heads = batch.read_integers_at(events + QUERY_STATUS_VARS_OFFSET + skipped + 1, 4)
+    return np.setdiff1d(packets, queries[np.isin(heads, _BOUNDARY_HEADS)])
 
 
 def _read_seconds(batch: DecodedEventBatch, bounds: Int64Array) -> Int64Array:

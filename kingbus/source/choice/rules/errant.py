@@ -181,7 +181,7 @@ def _find_errant(case: CandidateSourceServer) -> _Errant | None:
     if later is not None and later.text:
         text += f". {describe_later_ddl(escape_and_truncate(later.text, 200))}"
     elif later is not None and later.unread_from:
-        text += f". The relay is looking for later DDL in its binary log, and has read up to {later.unread_from}"
+        text += f". The relay is checking later statements in its binary log, and has read up to {later.unread_from}"
         is_open = True
     wait = "They may need no gap, so first wait for the relay's next attempt, or repeat the command. "
     lead = wait if is_open else ""
