@@ -174,6 +174,7 @@ class CandidateData(TypedDict):
     seconds_behind: int | None
     relay_account: NotRequired[str | None]
     suspect: NotRequired[str | None]
+    redefined_columns: NotRequired[dict[str, list[str]] | None]
 
 class CatchUpData(TypedDict):
     installing: bool

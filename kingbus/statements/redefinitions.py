@@ -1,12 +1,15 @@
 """Says which columns of which tables a DDL statement can have changed."""
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
 from kingbus.statements.alterations import analyze_ddl_effects
 from kingbus.statements.statement import ParsedBinlogStatement
 
+ALL_COLUMNS: Final = ""
+"""Stands for every column of a table. No column has this name."""
 _HIDDEN_COLUMNS: Final = re.compile(r"\b(UNIQUE|VERSIONING|DROP\s+(INDEX|KEY|CONSTRAINT))\b", re.IGNORECASE)
 
 
@@ -26,6 +29,17 @@ class Redefinition:
     converts_charset: bool = False
     may_change_hidden_columns: bool = False
     """Whether MariaDB may add or drop the last columns that it keeps for a long unique key or for versioning."""
+
+
+def collect_redefined_columns(redefinitions: Iterable[Redefinition]) -> dict[str, list[str]]:
+    """Return the names of the columns that may have changed, by table."""
+    found: dict[str, set[str]] = {}
+    for each in redefinitions:
+        names = (
+            {ALL_COLUMNS} if each.is_replaced or each.converts_charset else each.added | each.dropped | each.modified
+        )
+        found.setdefault(each.table, set()).update(names)
+    return {table: sorted(names) for table, names in found.items()}
 
 
 def list_redefinitions(statement: ParsedBinlogStatement) -> tuple[Redefinition, ...]:

@@ -252,6 +252,7 @@ class RouteMethods(BaseClient):
         accept_unproven: bool | None = None,
         send_password: bool | None = None,
         planned: bool | None = None,
+        read_ddl: bool | None = None,
         channel: str = "",
         seconds: float = REPLY_SECONDS_MAX,
     ) -> list[api_types.CandidateData]:
@@ -269,6 +270,7 @@ class RouteMethods(BaseClient):
                     "accept_unproven": accept_unproven,
                     "send_password": send_password,
                     "planned": planned,
+                    "read_ddl": read_ddl,
                 },
             ),
             seconds=seconds,

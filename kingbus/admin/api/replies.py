@@ -651,6 +651,10 @@ class CandidateData(Data):
     """Why this database server's rows may differ from the source's, for example after a crash, or null. A server with
     such a reason cannot be promoted to source.
     """
+    redefined_columns: dict[str, list[str]] | None = None
+    """With `read_ddl`, the columns that the server's own logged statements redefine, by `schema.table`, in lower case.
+    An empty name stands for all columns.
+    """
 
 
 class ReplicaData(Data):

@@ -984,6 +984,7 @@ class CompareCandidates(Accepting):
 
     to: HostPort | None = None
     planned: bool = False
+    read_ddl: bool = False
     send_password: bool = False
     replicas: Annotated[list[str], Field(max_length=REPLICAS_MAX)] = []
 

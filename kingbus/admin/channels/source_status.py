@@ -103,6 +103,7 @@ class SourceStatus:
         "the server's transactions with the relay. Connected replicas are listed without a check. With `to`, only that "
         "address is checked; an unconfigured server that asks for the clear-text password also needs `send_password`. "
         "With `planned`, other columns make a server unfit, as they do in a switchover. "
+        "With `read_ddl`, the reply has `redefined_columns`. "
         "Nothing is changed, but the request is audited, unless it is a guard's routine check of a known server.",
         reply_data_type=list[replies.CandidateData],
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
@@ -118,6 +119,7 @@ class SourceStatus:
         accept_unproven: bool = False,
         send_password: bool = False,
         planned: bool = False,
+        read_ddl: bool = False,
         channel: ChannelName = "",
     ) -> list[dict[str, Any]]:
         given = {
@@ -127,6 +129,7 @@ class SourceStatus:
             "accept_loss": accept_loss,
             "accept_unproven": accept_unproven,
             "planned": planned,
+            "read_ddl": read_ddl,
         }
         body: dict[str, Any] = {name: value for name, value in given.items() if value}
         if to is None:
@@ -160,8 +163,8 @@ class SourceStatus:
         try:
             found: list[dict[str, Any]] = await self._forward("GET", CANDIDATES_PATH, body)
         except ForwardedError as error:
-            # A leader of 0.9.0 rejects `planned`, and one of 0.2.0 also `accept_loss`. They lack those checks.
-            unknown = next((name for name in ("planned", "accept_loss") if name in body), None)
+            # A leader of 0.9.0 rejects the first two, and one of 0.2.0 also `accept_loss`. They lack those checks.
+            unknown = next((name for name in ("planned", "read_ddl", "accept_loss") if name in body), None)
             if status_of(error) != 400 or unknown is None:
                 raise
             rest = {name: value for name, value in body.items() if name != unknown}

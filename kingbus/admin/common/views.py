@@ -320,6 +320,7 @@ def describe_failover_candidate(
         missing_transactions=found.missing,
         extra_gtid_set=extra,
         extra_transactions=found.extra_gtids.count(),
+        redefined_columns=found.redefined_columns,
         seconds_behind=found.seconds_behind,
     )
 

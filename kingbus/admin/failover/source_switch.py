@@ -131,7 +131,7 @@ class SourceFailover:
         ]
         if request.to and not request.accept_loss:
             context = await self._query_other_servers_gtids(logins[0], context)
-        return await self._receiver.candidates.rank_failover_candidates(logins, context)
+        return await self._receiver.candidates.rank_failover_candidates(logins, context, reads_ddl=request.read_ddl)
 
     async def fail_over(
         self, stored: SourceConfig, password: str, request: schema.Failover, *, loss: str = ""

@@ -4,7 +4,7 @@ next step, and executes that step.
 
 import math
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
@@ -18,7 +18,7 @@ from kingbus.procedures.channel import attachment, monitor
 from kingbus.procedures.channel.locks import PROMOTION_LOCK_NAME
 from kingbus.procedures.loop import DeadlinePassedError, PollingLoop, SourceSwitchTimeoutError
 from kingbus.procedures.member import ClusterConnection
-from kingbus.procedures.promotion import notes, scheduled_events, steps
+from kingbus.procedures.promotion import column_check, notes, scheduled_events, steps
 from kingbus.procedures.promotion.candidate import CandidateReader, count_changed_rows, predict_facts
 from kingbus.procedures.promotion.checks import require_known_safety
 from kingbus.procedures.promotion.failure import FailedPromotion
@@ -86,6 +86,7 @@ from kingbus.state.promotion import (
     PROMOTION_DONE,
     PROMOTION_SOURCE_SWITCHED,
 )
+from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import format_instance_add_command
 
 RESPONSE_TIMEOUT_SECONDS: Final = 10.0
@@ -206,6 +207,12 @@ class Promotion:
         self._has_changed = False
         self._was_refused = False
         self._has_compared_columns = False
+        self._columns = column_check.ColumnCheck(
+            self._read_differing_tables,
+            self._relay.fetch_redefined_columns,
+            report,
+            is_accepted=options.failover_request.accept_unproven_history,
+        )
         self._held_up_at: float | None = None
         self._relay_lost_at: float | None = None
         self._stall, self._pause, self._rate = StallClock(options.clock), WritePause(), ApplyRate()
@@ -311,6 +318,9 @@ class Promotion:
             step = steps.next_promotion_step(observed)
             if observed.verdict.code == UNLISTED_CODE and self._awaits_comparison(observed.relay, observed.old):
                 return f"{observed.verdict.reason}. {observed.verdict.hint}"
+            is_switchover = self._is_switchover(observed.relay, observed.old) and not observed.abandons
+            if is_switchover and (why := self._columns.hold_back(observed, step.kind)):
+                return why
             if self._record is None and self._record_promotion_start(observed).is_cut_off != observed.is_cut_off:
                 observed = self._observed = replace(observed, is_cut_off=not observed.is_cut_off)
                 step = steps.next_promotion_step(observed)
@@ -530,10 +540,17 @@ class Promotion:
         is_own = last is not None and last.state in OPEN and last.candidate == self._to
         return self._options.by_guard or (last is not None and is_own and last.is_cut_off)
 
+    def _is_switchover(self, relay: RelayState, old: OldSourceState) -> bool:
+        is_outage = self._options.by_guard or old.state is None or self._was_source_lost_under_semi_sync(relay)
+        return not (is_outage or relay.is_changed)
+
     def _awaits_comparison(self, relay: RelayState, old: OldSourceState) -> bool:
         """Return whether this is a switchover, and the relay has yet to compare the candidate's tables."""
-        is_outage = self._options.by_guard or old.state is None or self._was_source_lost_under_semi_sync(relay)
-        return not (is_outage or relay.is_changed or self._has_compared_columns)
+        return self._is_switchover(relay, old) and not self._has_compared_columns
+
+    def _read_differing_tables(self, tables: Collection[QualifiedTableName]) -> column_check.Reading:
+        seconds = min(column_check.READ_SECONDS_MAX, self._options.timeout_seconds / 4)
+        return column_check.read_differing_tables(self._options.account, self._former, self._to, seconds, tables)
 
     def _fetch_candidate_assessment(
         self, relay: RelayState, new: DatabaseServerFacts, old: OldSourceState

@@ -55,7 +55,7 @@ class FailoverRequest:
         return body
 
     def compare_candidate_with_relay(
-        self, api: AdminClient, *, ignores_old_source: bool = False, is_planned: bool = False
+        self, api: AdminClient, *, ignores_old_source: bool = False, is_planned: bool = False, reads_ddl: bool = False
     ) -> CandidateData:
         """Ask the relay to compare the transactions of the prospective new source with its own binlog, and return its
         verdict on whether that server can become the source.
@@ -70,6 +70,7 @@ class FailoverRequest:
             # operator has chosen the server as the next source.
             send_password=True,
             planned=is_planned or None,
+            read_ddl=reads_ddl or None,
             channel=self.channel,
             seconds=API_REQUEST_SECONDS_MAX,
         )

@@ -88,6 +88,11 @@ class PromotionRelayClient:
             PromotionAssessment.from_candidate_data(found), verdict="unfit" if is_unfit else found["verdict"]
         )
 
+    def fetch_redefined_columns(self) -> dict[str, list[str]]:
+        """Ask the relay which columns the candidate's own logged statements redefine, by table."""
+        found = self._request.compare_candidate_with_relay(self._member.api, ignores_old_source=True, reads_ddl=True)
+        return found.get("redefined_columns") or {}
+
     def can_relay_reach_server(self, address: str, *, seconds: float = REACHABILITY_TEST_SECONDS_MAX) -> bool:
         """Return whether the server at `address` answers the relay promptly. Any thread may call this method."""
         with suppress(AdminApiError):

@@ -142,7 +142,7 @@ def list_tables(server: AdminServerConnection) -> dict[QualifiedTableName, Liste
     ids = {row["name"]: row["id"] for row in known}
     found = {}
     for schema, name, rows, created in server.rows(_LIST_TABLES_SQL, seconds=_LIST_TABLES_SECONDS_MAX):
-        table = QualifiedTableName(_decode_if_bytes(schema), _decode_if_bytes(name))
+        table = QualifiedTableName(decode_if_bytes(schema), decode_if_bytes(name))
         found[table] = ListedTable(int(rows or 0), (created, ids.get(f"{table.schema}/{table.name}")))
     return found
 
@@ -155,7 +155,7 @@ def read_table_definition(server: AdminServerConnection, table: QualifiedTableNa
             f"SELECT {columns} FROM information_schema.{view}"  # noqa: S608
             f" WHERE table_schema = {quoted(table.schema)} AND table_name = {quoted(table.name)}"
         )
-        return [{name.upper(): _decode_if_bytes(value) for name, value in row.items()} for row in rows]
+        return [{name.upper(): decode_if_bytes(value) for name, value in row.items()} for row in rows]
 
     found = ask("tables", "table_type, engine")
     if not found or found[0]["TABLE_TYPE"] == "VIEW":
@@ -194,7 +194,7 @@ def _parse_show_index_rows(parts: list[dict[str, Any]]) -> Index | None:
     )
 
 
-def _decode_if_bytes(value: Any) -> Any:
+def decode_if_bytes(value: Any) -> Any:
     """Return `value` as a string if it is bytes, because some MySQL 8 versions return information_schema
     text as bytes.
     """

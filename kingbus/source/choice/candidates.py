@@ -293,7 +293,7 @@ class SourceCandidateChecker:
         return 0
 
     async def rank_failover_candidates(
-        self, logins: Sequence[SourceLoginParameters], context: SourceDecisionContext
+        self, logins: Sequence[SourceLoginParameters], context: SourceDecisionContext, *, reads_ddl: bool = False
     ) -> list[PromotionAssessment]:
         """Check in parallel whether each server in `logins` could become the relay's source, and return the assessments
         with the best candidate first. A server with several addresses appears once.
@@ -309,6 +309,9 @@ class SourceCandidateChecker:
                 waits=context.is_planned,
             )
             found[login.address] = examination_to_assessment(examined)
+            if reads_ddl:
+                columns = await self._inquiry.read_redefined_columns(login, examined, seconds=COMPARE_SECONDS_MAX)
+                found[login.address] = replace(found[login.address], redefined_columns=columns)
 
         seconds = login_timeout_seconds(logins[0].config, CANDIDATE_QUERY_SECONDS_MAX)
         with own_delay.move_on_after(seconds):

@@ -118,6 +118,8 @@ class PromotionAssessment:
     """A sign that the promotion would get stuck, which is too weak to make the server unfit."""
     differences: tuple[str, ...] = ()
     """The names of the settings in which the server differs from the source, and `accounts` if it lacks some."""
+    redefined_columns: dict[str, list[str]] | None = None
+    """The columns that the server's own logged statements redefine, by table, if they were asked for."""
 
     @property
     def is_promotable(self) -> bool:

@@ -55,7 +55,11 @@ from kingbus.source.choice.anonymous_reader import AnonymousPartReader, may_have
 from kingbus.source.choice.bookmarks import BinlogPlace, Bookmarks
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import SourceDecision, decide_source_action
-from kingbus.source.choice.differences import find_possibly_errant_gtids, find_recorded_harmless_gtids
+from kingbus.source.choice.differences import (
+    find_accepted_gtids_to_relay,
+    find_possibly_errant_gtids,
+    find_recorded_harmless_gtids,
+)
 from kingbus.source.choice.fallback import ConnectionWithInfo, SpareConnectionFallback, SpareConnectionGetter
 from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.flavors.mariadb import include_unlogged_applied_gtids
@@ -82,6 +86,7 @@ from kingbus.state.choice import decode_optional_gtid_set, select_gtids_written_
 from kingbus.state.hosting import judge_source_hosting
 from kingbus.state.identity import derive_server_identity
 from kingbus.state.places import get_server_with_known_place
+from kingbus.statements.redefinitions import collect_redefined_columns
 
 LAGGING_SERVER_QUERY_ATTEMPTS: Final = 3
 LAG_PAUSE_SECONDS: Final = 0.3
@@ -716,6 +721,21 @@ class SourceExaminer:
             seconds, is_open = max(deadline - trio.current_time(), LATE_COMPARE_SECONDS), False
             examined, connection = await decide(compare_seconds=seconds, own={now.server_instance_key: own})
         return examined, connection
+
+    async def read_redefined_columns(
+        self, login: SourceLoginParameters, examined: ServerExamination, *, seconds: float
+    ) -> dict[str, list[str]]:
+        """Return the columns that the server's own transactions redefine, as far as readers can get those."""
+        known, info = examined.relay_source_state, examined.report.info
+        if info is None:
+            return {}
+        gtids = find_accepted_gtids_to_relay(known, info).union(find_possibly_errant_gtids(known, info))
+        gtids = gtids.subtract(known.left_out_gtids)
+        reach, server_id = partial(self.reach, login, info), generate_temporary_server_id()
+        own = await OwnTransactionReader().read(
+            known, info, reach, suspects=gtids, errant=gtids, server_id=server_id, seconds=seconds
+        )
+        return collect_redefined_columns(own.redefinitions)
 
     async def _add_later_ddl(
         self, login: SourceLoginParameters, examined: ServerExamination, own: OwnTransactions, *, seconds: float

@@ -130,6 +130,32 @@ def test_a_switchover_is_refused_before_it_stops_writes_and_its_advice_accepts_o
     wait_for_stop(reader, "other columns in shop.altered")
 
 
+@pytest.mark.parametrize("names", [old_names, nightly(new_names)])
+def test_a_switchover_refuses_an_unlogged_sign_but_neither_a_pending_nor_a_relayed_change(world, names):
+    spelling = names()
+    old, new, reader, node = start_replicas(world, spelling)
+    unlogged(new, "ALTER TABLE shop.narrow MODIFY id INT UNSIGNED")
+    new.stop_replica()
+    old.execute("ALTER TABLE shop.altered MODIFY id BIGINT")
+    refused = promote_with_login(node, new)
+    said = " ".join((refused.stdout + refused.stderr).split())
+    assert refused.returncode == 1 and f"{NAMED}id int NOT NULL has become id int unsigned" in said, said
+    assert f"--as {ADMIN_USER} --accept-unproven" in said and "shop.altered" not in said and "read-only" not in said
+
+    unlogged(new, "ALTER TABLE shop.narrow MODIFY id INT")
+    new.start_replica()
+    is_mariadb = spelling.flavor == "mariadb"
+    if is_mariadb:
+        new.execute("SET GLOBAL gtid_domain_id = 7, SESSION gtid_domain_id = 7")
+    new.execute("ALTER TABLE shop.same MODIFY id INT UNSIGNED")
+    old.execute("INSERT INTO shop.narrow (id) VALUES (2)")
+    wait_for(lambda: new.value("SELECT MAX(id) FROM shop.narrow") == 2, what="the row")
+    done = promote_with_login(node, new, "--accept-errant", "7-2-1" if is_mariadb else f"{new.server_uuid()}:1")
+    assert done.returncode == 0 and "columns" not in done.stderr, done.stderr
+    new.execute("INSERT INTO shop.same (id) VALUES (3000000000)")
+    wait_for(lambda: reader.value("SELECT MAX(id) FROM shop.same") == 3000000000, what="the unsigned key")
+
+
 @pytest.mark.thorough
 def test_without_gtids_readers_stop_at_a_table_that_was_changed_after_its_last_row(world):
     scene = Scene(world, "mysql-8.0")

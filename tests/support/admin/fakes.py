@@ -317,7 +317,7 @@ class FakeComparison(SourceCandidateChecker):
         self.later: list[list[PromotionAssessment]] = []
 
     async def rank_failover_candidates(
-        self, logins: Iterable[SourceLoginParameters], context: SourceDecisionContext
+        self, logins: Iterable[SourceLoginParameters], context: SourceDecisionContext, *, reads_ddl: bool = False
     ) -> list[PromotionAssessment]:
         self.asked.append([each.address for each in logins])
         if not self.known:
