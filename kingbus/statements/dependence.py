@@ -25,6 +25,7 @@ from kingbus.statements.statement import ParsedBinlogStatement, parse_query_even
 from kingbus.statements.summary import UNREAD, Weight, summarize_statement
 
 _BARRED_KEYWORDS: Final = frozenset({"SELECT", "TABLE", "JOIN", "LIMIT", "LOAD"})
+_DDL_EFFECTS: Final = frozenset({StatementEffect.DEFINES, StatementEffect.EMPTIES, StatementEffect.ALTERS})
 _PLAIN_HEAD_PATTERN: Final = re.compile(
     rb"\s*+(?:/\*(?!M?!)(?>.*?\*/)\s*+)*+"
     rb"(?:(?:INSERT|REPLACE)\s+INTO\s+[\w`.]+|UPDATE\b|DELETE\b|SAVEPOINT\b|ROLLBACK\b|XA\b)",
@@ -35,7 +36,7 @@ _REVERSED_CALL_PATTERN: Final = re.compile(rb"\((\s*+)([\w$`\"./\x80-\xff]++)")
 _TOKENIZED_CHARACTERS_MAX: Final = 1 << 20
 
 
-def name_dependent_statement(event: bytes) -> str:
+def name_dependent_statement(event: bytes, *, skips_ddl: bool = False) -> str:
     """Name the statement in a query event without checksum, if its result may depend on an addition."""
     try:
         if event[EVENT_TYPE_OFFSET] == EventType.QUERY and _is_obviously_plain(read_query_text(event, crc_bytes=0)):
@@ -44,6 +45,8 @@ def name_dependent_statement(event: bytes) -> str:
     except MalformedEventError, IndexError:
         return UNREAD.text
     if statement.effect in {StatementEffect.NONE, StatementEffect.ADMINISTERS} or _is_plain_write(statement):
+        return ""
+    if skips_ddl and statement.effect in _DDL_EFFECTS:
         return ""
     summary = summarize_statement(statement)
     return summary.text if summary.weight is Weight.CHANGE or statement.is_unparsable else ""

@@ -750,7 +750,7 @@ class SourceExaminer:
         if reader is None or reader.first != own.first_change:
             if len(self._ddl_readers) > BOOKMARKED_SERVERS_MAX:
                 self._ddl_readers.clear()
-            reader = self._ddl_readers[info.server_instance_key] = LaterDdlReader(own.first_change)
+            reader = self._ddl_readers[info.server_instance_key] = LaterDdlReader(own.first_change, self._relay)
         served = known.executed.union(known.gtids_before_newest_file)
         found = await reader.read(self.access_server(login, info), served, seconds=max(0, seconds))
         return replace(own, later_ddl=found)

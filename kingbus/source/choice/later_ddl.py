@@ -13,10 +13,12 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.ingest import IngestedBatch
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import FileStart
+from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.source.choice.content import ComparableTransactionPrefix
 from kingbus.source.choice.flavors.server_sets import Gtid
 from kingbus.source.choice.own_transactions import LaterDdl, LogPlace
 from kingbus.source.choice.place.finder import ServerAccess, build_resume_point, read_log, split_batch
+from kingbus.source.choice.place.served_dml import ServedDmlReader
 from kingbus.source.choice.place.transactions import TransactionSplitter
 
 SECONDS_MAX: Final = 20.0
@@ -26,20 +28,24 @@ _STATEMENTS_MAX: Final = 10_000
 class LaterDdlReader:
     """Reads one server's log from `first` to its end. Each read has a time limit, and the next goes on from there."""
 
-    def __init__(self, first: LogPlace) -> None:
+    def __init__(self, first: LogPlace, relay: ChannelBinlogReader) -> None:
+        self._served = ServedDmlReader(relay)
+        self._served_since: int | None = None
         self.first = self._next = first
         self._lock = trio.Lock()
         self._found: dict[Gtid, str] = {}
 
     async def read(self, access: ServerAccess, served: GtidSet, *, seconds: float) -> LaterDdl:
         """Return the first DDL among the transactions `served`, or how far the log has been read."""
-        is_done = False
+        is_done, text = False, ""
         with trio.move_on_after(min(seconds, SECONDS_MAX)), contextlib.suppress(KingbusError):
             async with self._lock:
                 if not self._find(served):
                     await self._read_on(access, served)
+                if not self._find(served) and self._served_since is not None:
+                    text = await self._served.find(self._served_since)
                 is_done = len(self._found) < _STATEMENTS_MAX
-        text = self._find(served)
+        text = self._find(served) or text
         return LaterDdl(text, "" if text or is_done else f"{self._next.file}:{self._next.position}")
 
     def _find(self, served: GtidSet) -> str:
@@ -56,6 +62,8 @@ class LaterDdlReader:
                 splitter = TransactionSplitter(start)
                 place = LogPlace(meta.file_name, meta.start_position, start.created, start.checksum_algorithm)
             for part in split_batch(splitter, batch):
+                is_replicated = part.origins != access.info.server_id
+                self._served_since = part.find_earliest_second(is_replicated, self._served_since)
                 for number, text in part.iter_dependent(np.ones(len(part), np.bool_)):
                     gtid = ComparableTransactionPrefix(event=next(part.read_events(number))).gtid
                     self._found.setdefault(gtid, text)

@@ -37,6 +37,7 @@ from kingbus.servers.errors import ReplicationImpossibleError, SourceUnreachable
 from kingbus.servers.server_info import SourceInfo
 from kingbus.servers.wire.commands import by_position
 from kingbus.source.choice.place.matching import LogMatcher
+from kingbus.source.choice.place.served_dml import ServedDmlReader
 from kingbus.source.choice.place.transactions import Transactions, TransactionSplitter
 from kingbus.source.choice.place.verdict import Outcome, PlaceRequest, PlaceVerdict, ServerFacts, decide_place
 from kingbus.source.choice.place.window import Window, read_window
@@ -72,6 +73,7 @@ _SearchKey: TypeAlias = tuple[tuple[str, str], Place | None]
 class _Search:
     access: ServerAccess
     at: Place | None
+    served: ServedDmlReader
     matcher: LogMatcher | None = None
     oldest_file: str = ""
     obstacle: SourceStreamError | None = None
@@ -162,7 +164,7 @@ class PlaceFinder:
             if len(self._searches) == SEARCHES_MAX:
                 oldest = min(self._searches, key=lambda each: self._searches[each].waiting)
                 self._searches.pop(oldest).scope.cancel()
-            self._searches[key] = _Search(access=access, at=at)
+            self._searches[key] = _Search(access=access, at=at, served=ServedDmlReader(self._relay))
             self._nursery.start_soon(self._serve, key, self._searches[key])
         return self._searches[key]
 
@@ -196,12 +198,21 @@ class PlaceFinder:
             except LOST_FILE_ERRORS:
                 search.matcher = None
                 await _read_on(search, self._window)
+            await _note_served_dml(search)
         except KingbusError as error:
             search.failure = error
         except Exception:  # noqa: BLE001 - the node must go on serving its log
             _log.exception("cannot search a binary log", source=search.access.info.address)
             search.matcher = None
             search.failure = ReplicationImpossibleError("the search for the relay's place failed; see the leader's log")
+
+
+async def _note_served_dml(search: _Search) -> None:
+    matcher = search.matcher
+    if matcher is None or matcher.served_since is None or matcher.later_ddl or not matcher.changes:
+        return
+    if text := await search.served.find(matcher.served_since):
+        matcher.later_ddl = matcher.changes[0].start, text
 
 
 async def _read_on(search: _Search, window: Window) -> None:

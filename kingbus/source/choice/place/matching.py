@@ -80,6 +80,8 @@ class LogMatcher:
         """A provider's DDL, and the later rows of its tables, without which a replica would stop at the next row."""
         self.later_ddl: tuple[Spot, str] | None = None
         """The first DDL after the first change that the relay may have served. It is sought only after an addition."""
+        self.served_since: int | None = None
+        """The earliest second among the transactions after that addition that the relay may have served."""
         self.unlisted_from: Spot | None = None
         """Where changes begin that `changes` has no room for."""
         self.named: Spot | None = None
@@ -195,8 +197,9 @@ class LogMatcher:
     def _note_later_ddl(self, found: Transactions, file: int, is_served: NDArray[np.bool_]) -> None:
         if self.later_ddl is None and self.changes and self.changes[0].addition is not None:
             first = self.changes[0].start
-            is_later = (found.starts > first.position) | (file > first.file)
-            for number, text in found.iter_dependent(is_served & is_later):
+            is_later = is_served & ((found.starts > first.position) | (file > first.file))
+            self.served_since = found.find_earliest_second(is_later, self.served_since)
+            for number, text in found.iter_dependent(is_later):
                 self.later_ddl = Spot(file, int(found.starts[number])), text
                 break
 

@@ -71,6 +71,10 @@ class Transactions:
     def read_tables(self, number: int) -> dict[str, LoggedTable]:
         return read_logged_tables(self.read_events(number), self.server_version)
 
+    def find_earliest_second(self, is_wanted: NDArray[np.bool_], so_far: int | None) -> int | None:
+        seconds: list[int] = self.read_seconds()[is_wanted].tolist()
+        return min(seconds if so_far is None else [so_far, *seconds], default=None)
+
     @property
     def keys(self) -> Int64Array:
         """Origin and commit time in one number. Two origins' numbers meet only by a chance of about 1 in 2**64."""
@@ -80,7 +84,8 @@ class Transactions:
 class TransactionSplitter:
     """Follows the batches of one file. A transaction that began before the first batch is passed over."""
 
-    def __init__(self, start: FileStart) -> None:
+    def __init__(self, start: FileStart, name_dependent: Callable[[bytes], str] = name_dependent_statement) -> None:
+        self._name_dependent = name_dependent
         self._crc_bytes = CRC_BYTES if start.checksum_algorithm else 0
         self._version = start.server_version
         self._open: Transactions | None = None
@@ -146,7 +151,7 @@ class TransactionSplitter:
             if is_wanted[number]:
                 begin, end = batch.packet_offsets[packet : packet + 2].tolist()
                 event = bytes(batch.packets[begin + PACKET_EVENT_OFFSET : end - self._crc_bytes])
-                if text := name_dependent_statement(event):
+                if text := self._name_dependent(event):
                     yield number, text
 
     def _describe(
