@@ -979,7 +979,7 @@ class CompareCandidates(Accepting):
     """A request to check which database servers could replace the source, by comparing their transactions with the
     relay's. All configured source addresses are checked, or only the server `to`.
 
-    The addresses in `replicas` are listed without a check. With `planned`, the tables' columns are compared too.
+    The addresses in `replicas` are listed without a check. With `planned`, a server is judged as for a switchover.
     """
 
     to: HostPort | None = None

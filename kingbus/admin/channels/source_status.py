@@ -102,7 +102,7 @@ class SourceStatus:
         description="The leader logs in to each configured source address with the replication account, and compares "
         "the server's transactions with the relay. Connected replicas are listed without a check. With `to`, only that "
         "address is checked; an unconfigured server that asks for the clear-text password also needs `send_password`. "
-        "With `planned`, other columns make a server unfit, as they do in a switchover. "
+        "With `planned`, a server is judged as for a switchover with `--as`. "
         "With `read_ddl`, the reply has `redefined_columns`. "
         "Nothing is changed, but the request is audited, unless it is a guard's routine check of a known server.",
         reply_data_type=list[replies.CandidateData],

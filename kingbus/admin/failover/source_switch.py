@@ -123,7 +123,7 @@ class SourceFailover:
         context = _build_failover_context(request)
         if request.planned:
             # A switchover sends `accept_loss` only because the old source still takes writes. Advice must not have it.
-            context = replace(context, is_planned=True, accepts_loss=False)
+            context = replace(context, is_planned=True, accepts_loss=False, has_definitions_compared=True)
         addresses = candidate_source_addresses(stored, self._relay.state.source)
         logins = [
             _build_candidate_login(stored, password, each, request, is_trusted=request.send_password)
@@ -156,7 +156,7 @@ class SourceFailover:
         # Permit sending the replication password to this server, because the operator has explicitly chosen it as the
         # new source.
         login = _build_candidate_login(stored, password, address, request, is_trusted=True)
-        context = _build_failover_context(request)
+        context = replace(_build_failover_context(request), has_definitions_compared=bool(request.promotion))
         if request.promotion and address != before.address:
             # The promotion has already stopped the writes, so an early refusal would spare nobody.
             _check_no_promotion_conflict(before, address, request)
@@ -256,7 +256,7 @@ class SourceFailover:
 
     async def _find_other_columns(self, login: SourceLoginParameters, context: SourceDecisionContext) -> list[str]:
         """Return the tables that `--accept-unproven` accepts: those which a refusal would name, and no others."""
-        asked = replace(context, accepts_unverified_history=False, is_planned=True)
+        asked = replace(context, accepts_unverified_history=False, is_planned=True, has_definitions_compared=False)
         with own_delay.move_on_after(CANDIDATE_CHECK_SECONDS_MAX):
             examined = await self._receiver.inquiry.examine(
                 login, lambda: asked, compare_seconds=COMPARE_SECONDS_MAX, waits=False

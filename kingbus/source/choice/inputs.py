@@ -219,6 +219,8 @@ class SourceDecisionContext:
     health: SourceHealth = "working"
     is_failover: bool = False
     """Whether an operator has named this server as the target of a failover."""
+    has_definitions_compared: bool = False
+    """Whether a promotion compares the tables' definitions, which spares the server a scan of its binlog file."""
     is_planned: bool = False
     """Whether the old source still answers at a failover outside a promotion, so that this is no outage."""
     is_requested_by_operator: bool = False

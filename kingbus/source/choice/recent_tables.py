@@ -46,7 +46,9 @@ class _LastWrite(NamedTuple):
 def allot_seconds(known: RelaySourceState, info: SourceInfo, context: SourceDecisionContext) -> float:
     """Return how long the tables may be compared. An outage and the ranking of candidates spend no time on it."""
     is_at_address = info.address == known.choice.address
-    if known.has_settled_on(info) or not (is_at_address or context.is_planned):
+    if known.has_settled_on(info) or not (
+        is_at_address or (context.is_planned and not context.has_definitions_compared)
+    ):
         return 0
     return HURRIED_SECONDS_MAX if known.config.semi_sync and is_at_address else SECONDS_MAX
 

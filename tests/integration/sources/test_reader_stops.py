@@ -108,7 +108,7 @@ def test_in_an_outage_commits_flow_and_readers_stop_at_the_first_row_with_other_
 
 
 @pytest.mark.parametrize("names", [new_names, nightly(old_names)])
-def test_a_switchover_is_refused_before_it_stops_writes_and_its_advice_accepts_only_the_named_table(world, names):
+def test_a_switchover_is_refused_before_it_stops_writes_and_accepts_only_tables_that_the_logs_show(world, names):
     old, new, reader, node = start_replicas(world, names())
     unlogged(new, WIDEN)
     unlogged(new, "ALTER TABLE shop.altered MODIFY id BIGINT")
@@ -117,7 +117,8 @@ def test_a_switchover_is_refused_before_it_stops_writes_and_its_advice_accepts_o
     reader.wait_for_gtids(old.gtid_executed())
     refused = promote_with_login(node, new)
     said = " ".join((refused.stdout + refused.stderr).split())
-    assert refused.returncode == 1 and NAMED in said and "read-only" not in said
+    assert refused.returncode == 1 and "read-only" not in said
+    assert "other columns in shop.altered (" in said and ", shop.narrow (" in said
     assert f"--as {ADMIN_USER} --accept-unproven" in said
 
     unlogged(reader, WIDEN)
