@@ -17,6 +17,7 @@ from kingbus.servers.foreign_keys import (
 from kingbus.servers.privileges import Grants
 from kingbus.statements.programs import find_tables_in_program_writes, may_program_body_change_rows
 from kingbus.statements.statement import CHANGE_KINDS, QualifiedTableName
+from kingbus.statements.summary import is_provider_table
 from kingbus.texts import quote_sql_identifier
 
 QueryFunction = Callable[[str, Sequence[Any]], Sequence[tuple[Any, ...]]]
@@ -218,6 +219,8 @@ class SchemaReader:
         """Return why writing to the table `name` might also change other tables (it may be a view, or have a trigger
         that writes), or "" if it cannot.
         """
+        if is_provider_table(name):
+            return ""  # No server allows a trigger in the schema `mysql`, which few accounts can see.
         if doubt := self.why_select_may_change_rows(name):
             return doubt
         for table in self._look_up(name):

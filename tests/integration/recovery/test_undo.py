@@ -957,3 +957,17 @@ def test_only_an_applied_undo_is_among_the_events(world: World) -> None:
     (text,) = wait_for_story(node, "undone")
     assert f"1 transaction at 127.0.0.1:{site.source.port} ({gtid}), which changed 3 rows" in text
     assert sum(each["subject"] == "undo" for each in node.get("/events")) == 1
+
+
+def test_a_providers_heartbeat_in_a_table_that_the_account_cannot_see_refuses_no_undo(world: World) -> None:
+    shop = Shop(world, mariadb())
+    with contextlib.closing(shop.connection):
+        shop.run(f"SET binlog_format = ROW; CREATE DATABASE shop; USE shop; {TABLE}")
+        shop.run("CREATE TABLE mysql.rds_heartbeat2 (id INT); CREATE TABLE mysql.own (id INT)")
+        before, gtid = shop.rows(), shop.mistake("DELETE FROM t")
+        shop.run("SET binlog_format = STATEMENT; INSERT INTO mysql.rds_heartbeat2 VALUES (1); SET binlog_format = ROW")
+        assert shop.undo(gtid, "--apply")["applied"] and shop.rows() == before
+
+        gtid = shop.mistake("DELETE FROM t")
+        shop.run("SET binlog_format = STATEMENT; INSERT INTO mysql.own VALUES (1)")
+        shop.undo(gtid, "--apply", refused="cannot see")
