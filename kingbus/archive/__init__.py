@@ -7,6 +7,7 @@ This package must not depend on HTTP routes, configuration files or Raft.
 | `store`, `errors` | what a store is, and how it may fail |
 | `directory`, `s3`, `s3_connection` | the kinds of store |
 | `azure`, `azure_connection`, `azure_login` | the store in Azure Blob Storage, its client and its login |
+| `private_authority` | how the SDKs of Azure and Google trust `archive.ca` |
 | `time_limits` | how long a request to an object store may take |
 | `gcs`, `gcs_connection`, `gcs_login` | the store in Google Cloud Storage, its requests, and its login |
 | `encrypting_store`, `cipher`, `key_watch` | encryption around either, its format, and its keys |

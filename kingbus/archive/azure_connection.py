@@ -20,6 +20,7 @@ from azure.storage.blob import ContainerClient, LinearRetry
 
 from kingbus.archive.azure_login import Login, choose_login
 from kingbus.archive.errors import ArchiveStorageError
+from kingbus.archive.private_authority import PrivateAuthorityAdapter
 from kingbus.archive.time_limits import (
     CONNECT_SECONDS_MAX,
     READ_SECONDS_MAX,
@@ -99,16 +100,21 @@ class AzureClientProvider:
             credential = AzureNamedKeyCredential(login.account, login.key)
         else:
             credential = AzureSasCredential(login.sas) if login.sas else _Identity()
+        transport = _Transport(
+            connection_timeout=CONNECT_SECONDS_MAX,
+            read_timeout=READ_SECONDS_MAX,
+            connection_verify=True if self._ca is None else str(self._ca),
+            connection_data_block_size=1 << 18,
+        )
+        if self._ca is not None:
+            transport.open()
+            retries = transport.session.get_adapter("https://").max_retries
+            transport.session.mount("https://", PrivateAuthorityAdapter(max_retries=retries))
         return ContainerClient(
             login.url,
             self._container,
             credential,
-            transport=_Transport(
-                connection_timeout=CONNECT_SECONDS_MAX,
-                read_timeout=READ_SECONDS_MAX,
-                connection_verify=True if self._ca is None else str(self._ca),
-                connection_data_block_size=1 << 18,
-            ),
+            transport=transport,
             retry_policy=LinearRetry(
                 backoff=RETRY_PAUSE_SECONDS, random_jitter_range=0, retry_total=SDK_REQUEST_ATTEMPTS - 1
             ),

@@ -14,6 +14,7 @@ from google.cloud.storage import Client
 from requests.adapters import HTTPAdapter
 
 from kingbus.archive.gcs_login import Access, GcsLogin
+from kingbus.archive.private_authority import PrivateAuthorityAdapter
 from kingbus.archive.time_limits import CONNECT_SECONDS_MAX, READ_SECONDS_MAX, UPLOAD_STALL_SECONDS_MAX
 
 _IDLE_CONNECTIONS_MAX: Final = 32
@@ -86,8 +87,9 @@ class GcsSession(requests.Session):
         self._ca = ca
         # Without this, an entry in ~/.netrc would replace the token.
         self.auth = lambda request: request
-        for scheme in ("http://", "https://"):
-            self.mount(scheme, HTTPAdapter(pool_maxsize=_IDLE_CONNECTIONS_MAX))
+        self.mount("http://", HTTPAdapter(pool_maxsize=_IDLE_CONNECTIONS_MAX))
+        secure = HTTPAdapter if ca is None else PrivateAuthorityAdapter
+        self.mount("https://", secure(pool_maxsize=_IDLE_CONNECTIONS_MAX))
 
     def request(self, method: Any, url: Any, *arguments: Any, **options: Any) -> requests.Response:
         login = self._login.headers() if self._login else {}

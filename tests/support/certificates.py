@@ -1,7 +1,8 @@
-"""A certificate that signs itself, for what is encrypted in tests."""
+"""Certificates for localhost, for what is encrypted in tests."""
 
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import Any
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -33,3 +34,21 @@ def certificate(directory: Path, passphrase: bytes = b"") -> tuple[Path, Path]:
         sealed = serialization.BestAvailableEncryption(passphrase)
     key_file.write_bytes(key.private_bytes(pem, serialization.PrivateFormat.PKCS8, sealed))
     return certificate_file, key_file
+
+
+def certificate_of_plain_authority(directory: Path) -> tuple[Path, Path, Path]:
+    """An authority without a key usage, as `openssl req -x509` makes it, and its certificate and key for localhost."""
+    file, key_file = certificate(directory)
+    own, key = x509.load_pem_x509_certificate(file.read_bytes()), ec.generate_private_key(ec.SECP256R1())
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "company")])
+
+    def sign(path: Path, number: int, subject: x509.Name, public_key: Any, extension: x509.ExtensionType) -> Path:
+        signed = x509.CertificateBuilder(
+            name, subject, public_key, number, own.not_valid_before_utc, own.not_valid_after_utc
+        ).add_extension(extension, critical=False)
+        path.write_bytes(signed.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+        return path
+
+    authority = sign(directory / "authority.pem", 1, name, key.public_key(), x509.BasicConstraints(True, None))
+    sign(file, 2, own.subject, own.public_key(), x509.SubjectAlternativeName([x509.DNSName("localhost")]))
+    return authority, file, key_file

@@ -20,7 +20,7 @@ import pytest
 from kingbus.archive import azure_connection
 from kingbus.archive.azure import AzureStore
 from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
-from tests.support.certificates import certificate
+from tests.support.certificates import certificate, certificate_of_plain_authority
 
 SIGNATURE = b64encode(b"the signature, which is a secret").decode().rstrip("=")
 SAS = f"sp=rwdl&se=2099-01-01&sv=2024-11-04&sr=c&sig={SIGNATURE}%3D"
@@ -206,8 +206,8 @@ def test_a_managed_identity_logs_in_to_a_store_with_a_private_authority(
     token = json.dumps({"access_token": "token", "expires_on": "4000000000", "token_type": "Bearer"}).encode()
     json_type = {"Content-Type": "application/json"}
     azure.answers = [(429, {"Retry-After": "3600", **json_type}, b"{}"), (200, json_type, token)]
-    authority, key = certificate(tmp_path)
-    with playing((authority, key)) as secure:
+    authority, own, key = certificate_of_plain_authority(tmp_path)
+    with playing((own, key)) as secure:
         secure.answers = [(200, {}, b"abc"), refusal(403, "AuthorizationPermissionMismatch")]
         with pytest.raises(ArchiveStorageError, match="identity got no token"):
             secure.store(ca=authority).size("key")

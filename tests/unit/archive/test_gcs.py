@@ -29,7 +29,7 @@ from kingbus.archive.gcs import CHUNK_UNIT_BYTES as UNIT
 from kingbus.archive.gcs import GcsStore
 from kingbus.archive.gcs_login import Access, choose_access
 from kingbus.archive.time_limits import SDK_REQUEST_ATTEMPTS
-from tests.support.certificates import certificate
+from tests.support.certificates import certificate_of_plain_authority
 from tests.support.emulators import fake_gcs
 
 UPLOAD_ID = "secret-upload-id"
@@ -388,9 +388,9 @@ def test_a_private_endpoint_logs_in_and_needs_its_authority(
 ) -> None:
     file = key_file(tmp_path, private_key, f"{server.endpoint}/token")
     monkeypatch.setenv("GOOGLE_APPLICATION_CREDENTIALS", str(file))
-    authority, key = certificate(tmp_path)
+    authority, own, key = certificate_of_plain_authority(tmp_path)
     context, private = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), StandIn()
-    context.load_cert_chain(authority, key)
+    context.load_cert_chain(own, key)
     private.socket = context.wrap_socket(private.socket, server_side=True)
     private.endpoint = f"https://localhost:{private.server_port}"
     with serving(private):
@@ -399,6 +399,9 @@ def test_a_private_endpoint_logs_in_and_needs_its_authority(
         with pytest.raises(ArchiveStorageError, match="certificate is not valid") as raised:
             private.store().size("key")
         assert "archive.ca" in raised.value.hint
+        (tmp_path / "other").mkdir()
+        with pytest.raises(ArchiveStorageError, match="certificate is not valid"):
+            private.store(ca=certificate_of_plain_authority(tmp_path / "other")[0]).size("key")
 
 
 @pytest.mark.parametrize("failure", [BUSY, (0, b"", {})], ids=["refused", "closed"])
