@@ -42,9 +42,22 @@ class WildcardNamePattern:
 
     def matches_all_names_of(self, other: WildcardNamePattern) -> bool:
         """Return whether this pattern matches every name that the other pattern matches."""
-        # Test the other pattern as if it were a name, with a NUL character for each `*`. No literal text contains NUL,
-        # so only a `*` of this pattern can match there.
-        return self.matches("\0".join(other.literal_pieces))
+        return self.matches(other.as_name())
+
+    def as_name(self) -> str:
+        """Return a name that another pattern matches only if it matches all names of this one.
+
+        It has a NUL character for each `*`. No literal text contains NUL, so only a `*` can match there.
+        """
+        return "\0".join(self.literal_pieces)
+
+    def overlaps(self, other: WildcardNamePattern) -> bool:
+        """Return whether some name matches both patterns."""
+        if self.exact_name is not None or other.exact_name is not None:
+            return self.matches_all_names_of(other) or other.matches_all_names_of(self)
+        end, other_end = self.literal_pieces[-1], other.literal_pieces[-1]
+        ends_agree = end.endswith(other_end) or other_end.endswith(end)
+        return ends_agree and self.may_match_name_with_prefix(other.literal_pieces[0])
 
     def may_match_name_with_prefix(self, start: str) -> bool:
         """Return whether the pattern matches some name that begins with this text."""

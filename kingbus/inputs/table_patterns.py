@@ -85,6 +85,16 @@ class _PatternIndex:
             found.append(self._plain[db, None])
         return found
 
+    def covers(self, pattern: TablePattern) -> bool:
+        """Return whether one of the patterns matches every table that `pattern` matches."""
+        return bool(self.find_matching_patterns(pattern.db.as_name(), pattern.table.as_name()))
+
+    def overlaps(self, pattern: TablePattern) -> bool:
+        """Return whether one of the patterns matches some table that `pattern` matches."""
+        if pattern.db.exact_name is not None and pattern.table.exact_name is not None:
+            return self.covers(pattern)
+        return any(each.db.overlaps(pattern.db) and each.table.overlaps(pattern.table) for each in self.patterns)
+
     def patterns_for_database(self, db: str) -> Iterator[TablePattern]:
         return (pattern for pattern in self.patterns if pattern.db.matches(db))
 
@@ -362,6 +372,20 @@ class TablePatterns:
 
     def _lowercase_if_ignoring_case(self, name: str) -> str:
         return name.lower() if self.ignore_case else name
+
+
+def list_widening_patterns(before: Sequence[str], after: Sequence[str]) -> list[str]:
+    """List the new patterns and the lost exclusions through which `after` may have a table that `before` has not.
+
+    An empty list of patterns stands for all tables.
+    """
+    old, new = (TablePatterns.from_patterns(texts or ["*.*"]) for texts in (before, after))
+    included, excluded = _PatternIndex(old.including_patterns), _PatternIndex(new.excluding_patterns)
+    # An exclusion also hides a table whose name differs in case.
+    wanted = _PatternIndex(map(TablePattern.lower, new.including_patterns))
+    added = [each for each in new.including_patterns if not included.covers(each) and not excluded.covers(each)]
+    lost = [each for each in old.excluding_patterns if not excluded.covers(each) and wanted.overlaps(each.lower())]
+    return [each.text for each in (*added, *lost)]
 
 
 def has_wildcards_or_exclusions(texts: Iterable[str]) -> bool:

@@ -185,7 +185,7 @@ class AdminOperationRegistry:
         )
         self.stop_turns = StopTurns(node=node, transport=transport)
         self.servers = ListenerConfigStore(node=node, relays=relays, forward=forward)
-        user_records = LeaderUserStore(node=node, relays=relays, keys=keys)
+        user_records = LeaderUserStore(node=node, relays=relays, keys=keys, audit=self.audit)
         rotation.resealers.append(user_records.reencrypt_source_passwords)
         self.users = UserOperations(
             node=node,

@@ -5,6 +5,7 @@ The node that receives a request hashes the password, so the password itself is 
 `ChangeUsers` request, as for SQL statements, and turns it into a Raft log command with the module `plan`.
 """
 
+import json
 import secrets
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
@@ -27,6 +28,7 @@ from kingbus.accounts.users import (
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError, UnavailableError, status_of
 from kingbus.admin.api.member_requests import Forward, unpacked
+from kingbus.admin.common.audit import AuditLogWriter, redact_request_body
 from kingbus.admin.common.operation import (
     WRITE_ROUTE_ERROR_STATUSES,
     AppliedRaftState,
@@ -49,7 +51,7 @@ from kingbus.admin.users.plan import (
 )
 from kingbus.errors import KingbusError
 from kingbus.inputs.logins import AWS_IAM_LOGIN
-from kingbus.inputs.table_patterns import has_wildcards_or_exclusions
+from kingbus.inputs.table_patterns import has_wildcards_or_exclusions, list_widening_patterns
 from kingbus.inputs.user_names import mask_password_in_name
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
@@ -126,7 +128,10 @@ def _are_users_dropped(applied: AppliedRaftState, body: Any) -> bool:
 class LeaderUserStore:
     """The operations with which the leader validates changes to user accounts and writes them to the Raft log."""
 
-    def __init__(self, *, node: RaftDriver, relays: RelayStateMachine, keys: ClusterKeyDistributor) -> None:
+    def __init__(
+        self, *, node: RaftDriver, relays: RelayStateMachine, keys: ClusterKeyDistributor, audit: AuditLogWriter
+    ) -> None:
+        self._audit = audit
         self._keys = keys
         self._node = node
         self._relays = relays
@@ -147,6 +152,7 @@ class LeaderUserStore:
         skipped, as with IF EXISTS.
         """
         async with self.lock:
+            before = dict(self._relays.state.users) if request.tables is not None else {}
             change = plan_user_changes(self._relays.state, request)
             if change.changes is not None:
                 self.validate_tables_and_queries_as(change.changes.users)
@@ -154,7 +160,23 @@ class LeaderUserStore:
                     self._check_password_key_is_current(change.changes.users[0].queries)
                 await propose(self._node, self._relays.state, Command(user_changes=change.changes))
                 _log.info("users changed", action=request.action, users=",".join(request.names))
+        for user in change.changes.users if change.changes is not None else ():
+            if (old := before.get(get_user_account_key(user))) is not None:
+                await self._audit_wider_tables(old, user, who="(files)" if request.is_of_files else "(command)")
+            elif request.is_of_files and request.action == "create":
+                # No request names this list, and the user may have had a narrower one before it was removed.
+                await self._record("(files)", f"create user {user.name}", tables=_describe_tables(user))
         return change.skipped_account_keys
+
+    async def _audit_wider_tables(self, old: User, new: User, *, who: str) -> None:
+        if widening := list_widening_patterns(old.tables, new.tables):
+            action = f"widen the tables of user {get_user_account_key(new)}"
+            lists = {"before": _describe_tables(old), "after": _describe_tables(new)}
+            await self._record(who, action, **lists, wider_by=",".join(each.removeprefix("!") for each in widening))
+
+    async def _record(self, who: str, action: str, **fields: str) -> None:
+        details = redact_request_body(json.dumps(fields).encode())
+        await self._audit.record_request(who=who, address="", action=action, details=details)
 
     @ForwardedLeaderOperation("PUT", FIRST_ADMIN_PATH)
     async def store_first_admin(self, body: object) -> str:
@@ -224,6 +246,10 @@ class LeaderUserStore:
         """
         await self.change_users(build_change_users_request(unpacked(body, User()), is_new=False))
         return ""
+
+
+def _describe_tables(user: User) -> str:
+    return ",".join(user.tables) or "all tables"
 
 
 def no_such_user_error(name: str) -> NotFoundError:

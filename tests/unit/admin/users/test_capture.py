@@ -149,3 +149,25 @@ async def test_password_mistakenly_typed_in_the_user_name_is_never_stored_or_ech
     assert "reader:***" in audit
     assert "cdc@fe80::1" in audit
     assert SECRET not in audit + str(replies) + str(pair.shared.state)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "wider_by"),
+    [
+        ("a.b", "a.b,a.c", ["a.c"]),
+        ("a.b", "", ["*.*"]),
+        ("a.*,!a.x*", "a.*,!a.xy", ["a.x*"]),
+        ("a.*,!a.x*", "a.*y", ["a.x*"]),
+        ("a.*,!a.x*", "a.y*", []),
+        ("a.*,!a.x", "a.b,a.c*", []),
+        ("a.*,!a.x", "a.*,!*.x", []),
+        ("*.*", "", []),
+        ("", "a.b", []),
+    ],
+)
+async def test_the_audit_names_a_list_that_gets_wider(before: str, after: str, wider_by: list[str]) -> None:
+    browser = Browser(Pair().n2)
+    await browser.data("POST", "/users", {"name": "cdc", "role": "replication", "tables": before or None})
+    await browser.data("PUT", "/users", {"name": "cdc", "tables": after or None, "all_tables": not after})
+    lines = [each for each in await browser.data("GET", "/audit") if each["action"] == "widen the tables of user cdc"]
+    assert [each["body"]["wider_by"] for each in lines] == wider_by
