@@ -95,3 +95,41 @@ def test_only_what_changes_in_the_files_overrules_a_command(tmp_path: Path) -> N
         set_password(cluster, "cdc", "second")
         wait_login(node, "cdc", "second")
         wait_for(lambda: not node.status()["warnings"], what="no warning", explain=node.status)
+
+
+@pytest.mark.parametrize("restarts", [False, pytest.param(True, marks=pytest.mark.thorough)])
+def test_a_file_that_stays_cut_off_widens_no_list_until_the_advice_is_followed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, restarts: bool
+) -> None:
+    with KingbusCluster(tmp_path, count=1, settings={"apply-changes": True}) as cluster:
+        node = cluster.leader()
+        set_password(cluster, "cdc", "first")
+        head = node.config_file.read_text()
+        head += f"users:\n- name: cdc\n  role: replication\n  password-file: {password_file(node, 'cdc')}\n"
+
+        def list_tables() -> list[list[str]]:
+            return [each["tables"] for each in node.get("/users")]
+
+        def list_widenings() -> list[tuple[str, str]]:
+            lines = [each for each in node.get("/audit") if each["action"] == "widen the tables of user cdc"]
+            return [(each["who"], each["body"]["wider_by"]) for each in lines]
+
+        node.config_file.write_text(f"{head}  tables:\n  - shop.*\n  - '!shop.secret'\n")
+        wait_users(node, cdc="replication")
+        if restarts:
+            cluster.stop()
+        node.config_file.write_text(f"{head}  tables:\n  - shop.*\n")
+        if restarts:
+            monkeypatch.setattr(node, "write_config", lambda: None)
+            cluster.start()
+        wait_warning(node, "may be cut off")
+        assert list_tables() == [["shop.*", "!shop.secret"]]
+        node.config_file.write_text(f"{head}  tables:\n  - shop.*\n...\n")
+        wait_for(lambda: list_widenings() == [("(files)", "shop.secret")], what="the audit line", seconds=90)
+
+        node.config_file.write_text(head)
+        wait_warning(node, "kingbus user set cdc --host % --all-tables")
+        assert list_tables() == [["shop.*"]]
+        assert node.command("user", "set", "cdc", "--host", "%", "--all-tables").returncode == 0
+        wait_for(lambda: "vanished" not in str(node.status()["warnings"]), what="the refusal's end", seconds=90)
+        assert list_widenings()[1:] == [("(command)", "*.*")]

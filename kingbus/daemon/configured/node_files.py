@@ -1,6 +1,7 @@
 """Watches a node's password files, and with `apply-changes` its configuration file."""
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
@@ -14,6 +15,7 @@ from kingbus.config.credentials import (
     list_password_files,
     read_watched_password,
 )
+from kingbus.daemon.configured.cut_files import ends_in_open_user
 from kingbus.daemon.startup.options import NodeOptions
 from kingbus.errors import ConfigError
 from kingbus.problems import Problem, ProblemCode
@@ -21,6 +23,8 @@ from kingbus.security.reloaded_files import file_change_stamp
 from kingbus.security.secrets import Secret, SecretError
 
 CORRECT_FILE: Final = "correct that file; no restart is needed"
+CONFIG_STILL_LOOKS: Final = 5
+"""At how many further looks, a second apart, the configuration file must be unchanged before it counts."""
 
 _Stamps = Mapping[Path, tuple[int, ...] | None]
 
@@ -35,6 +39,10 @@ class NodeFiles:
     """The content of each usable password file."""
     started_with: Credentials = field(default_factory=Credentials)
     faults: tuple[str, ...] = ()
+    is_fresh: bool = False
+    """Whether the node has only just started, so that its configuration file may be half written."""
+    open_user: str = ""
+    """The user within which the configuration file ends, if more text could change that user's `tables`."""
 
     def source_password(self, channel: str) -> Secret | None:
         """Return the password of a channel's source. It is empty if none is configured, and None if its file is bad."""
@@ -81,6 +89,8 @@ class FileWatcher:
         self._taken: _Stamps | None = None
         self._empty_at_start = _list_empty_files(options)
         self._config = options.config
+        self._open_user = ""
+        self._still_looks = 0
         self.files: NodeFiles | None = None
         """None until the files have been read."""
 
@@ -90,10 +100,18 @@ class FileWatcher:
         return self.files is not None and not self._taken
 
     def look(self) -> bool:
-        """Read changed files, and tell whether it did. They must be the same at two looks, not half written."""
+        """Read changed files, and tell whether it did. They must have stood still, since they may be half written."""
         seen, self._seen = self._seen, self._stamps()
-        if self._seen == self._taken or (self.files is not None and self._seen != seen):
-            return False
+        self._still_looks = self._still_looks + 1 if self._seen == seen else 0
+        if self.files is not None and self._taken is not None:
+            is_config_new = self.files.is_fresh or (self._file and self._seen[self._file] != self._taken[self._file])
+            if not is_config_new and self._seen == self._taken:
+                return False
+            if self._still_looks < (CONFIG_STILL_LOOKS if is_config_new else 1):
+                return False
+        else:
+            self._open_user = self._find_open_user(self._config)
+        earlier = self._config, self._open_user
         faults = list(self._read_config())
         passwords: dict[Path, Secret] = {}
         for key, path in list_password_files(self._config).items():
@@ -104,6 +122,7 @@ class FileWatcher:
             except SecretError as error:
                 faults.append(f"{key}: {error.explain()}; no login is changed")
         if any(file_change_stamp(path) != stamp for path, stamp in self._seen.items()):
+            self._config, self._open_user = earlier
             return False
         if self._stamps().keys() != self._seen.keys():
             self._seen = self._stamps()
@@ -111,7 +130,12 @@ class FileWatcher:
         self._taken = self._seen
         self._empty_at_start -= {path for path, password in passwords.items() if password}
         self.files = NodeFiles(
-            config=self._config, passwords=passwords, started_with=self._options.credentials, faults=tuple(faults)
+            config=self._config,
+            passwords=passwords,
+            started_with=self._options.credentials,
+            faults=tuple(faults),
+            is_fresh=self.files is None and self._file is not None,
+            open_user=self._open_user,
         )
         return True
 
@@ -129,7 +153,19 @@ class FileWatcher:
             yield f"the changed configuration file is not applied: {'; '.join(map(str, error.problems))}"
         else:
             if found.apply_changes:
-                self._config = found
+                self._config, self._open_user = found, self._find_open_user(found)
+
+    def _find_open_user(self, config: Config) -> str:
+        """Return the last user of `config`, unless the file shows that this user's `tables` are complete."""
+        file = self._options.config_file
+        if not config.users or file is None or is_special_file(file):
+            return ""
+        with suppress(ConfigError, OSError, UnicodeError):
+            text = file.read_text(encoding="utf-8")
+            # The file may have been completed since the start read it.
+            if not ends_in_open_user(text) and configuration.load(file, joins=True).users == config.users:
+                return ""
+        return config.users[-1].name
 
 
 def _list_empty_files(options: NodeOptions) -> set[Path]:

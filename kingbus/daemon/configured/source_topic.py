@@ -63,11 +63,15 @@ class SourceTopic:
         return {_name_subject(name): each for name, each in self._channels().items()}
 
     def describe(self, files: NodeFiles, noted: Collection[str]) -> Mapping[str, Statement]:
-        del noted  # A source that has left the files goes on.
         if files is not self._files:
             self._files, self._descriptions = files, dict(_read_descriptions(files))
         channels = self._list_channels()
-        return {subject: each.statement for subject, each in self._descriptions.items() if subject in channels}
+        # A source that has left the files goes on. The first statement need not wait: later changes count against it.
+        return {
+            subject: each.statement
+            for subject, each in self._descriptions.items()
+            if subject in channels and not (files.is_fresh and subject in noted)
+        }
 
     def find_differences(self, is_settled: Callable[[str], bool | None]) -> Iterator[Problem]:
         """Yield a warning for each source in which a command has overruled the files."""

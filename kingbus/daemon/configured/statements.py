@@ -37,6 +37,8 @@ class Statement:
     """Whether it counts as a change even if the log has no note. Otherwise the first statement is only noted."""
     needs_all: bool = False
     """Whether it counts only if every voter makes it."""
+    may_be_cut: bool = False
+    """Whether the file ends within the subject, so that the rest of it may be missing."""
 
     @cached_property
     def digests(self) -> dict[str, str]:
@@ -50,7 +52,8 @@ class Statement:
             for key, value in self.values.items()
             if isinstance(value, Secret)
         }
-        return {"texts": texts, "sealed": sealed, "is_news": self.is_news, "needs_all": self.needs_all}
+        flags = {"is_news": self.is_news, "needs_all": self.needs_all, "may_be_cut": self.may_be_cut}
+        return {"texts": texts, "sealed": sealed, **flags}
 
     @classmethod
     def decode(cls, sent: Mapping[str, Any], keys: ClusterKeyring) -> Self:
@@ -59,7 +62,8 @@ class Statement:
             key: Secret(keys.open(Sealed.FromString(b64decode(text)), _OFFER_CIPHER_CONTEXT))
             for key, text in sent["sealed"].items()
         }
-        return cls(sent["texts"] | opened, is_news=sent["is_news"], needs_all=sent["needs_all"])
+        may_be_cut = sent.get("may_be_cut", False)  # Members that run 0.9.0 do not send it.
+        return cls(sent["texts"] | opened, is_news=sent["is_news"], needs_all=sent["needs_all"], may_be_cut=may_be_cut)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,6 +76,7 @@ class Change:
     """The keys that differ from the note. Only these may be applied, since a command may have changed the others."""
     is_first: bool
     """Whether the log has no note. Then `changed` is empty, unless the statement is news."""
+    may_be_cut: bool = False
 
     def text(self, key: str) -> str:
         """Return a value or a password, or "" if the files have none."""
@@ -101,7 +106,12 @@ class Note:
         now = statement.digests
         changed = {key for key in {*self.said, *now} if self.said.get(key) != now.get(key)}
         counts = bool(self.said) or statement.is_news
-        return Change(values=statement.values, changed=frozenset(changed if counts else ()), is_first=not self.said)
+        return Change(
+            values=statement.values,
+            changed=frozenset(changed if counts else ()),
+            is_first=not self.said,
+            may_be_cut=statement.may_be_cut,
+        )
 
     def seal(self, subject: str, keys: ClusterKeyring) -> FileNote:
         """Return the form for the log. An empty note deletes the stored one."""
@@ -132,5 +142,6 @@ def find_agreed(offers: Mapping[int, Statement], voters: Collection[int]) -> Sta
     for statement in offers.values():
         same = [offers[member] for member in list_supporters(statement, offers, voters)]
         if same and (len(same) == len(voters) or 2 * sum(not each.needs_all for each in same) > len(voters)):
-            return Statement(statement.values, is_news=2 * sum(each.is_news for each in same) > len(voters))
+            is_news = 2 * sum(each.is_news for each in same) > len(voters)
+            return Statement(statement.values, is_news=is_news, may_be_cut=all(each.may_be_cut for each in same))
     return None

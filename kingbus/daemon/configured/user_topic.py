@@ -1,6 +1,6 @@
 """Applies the configuration's `users`."""
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 import trio
@@ -11,6 +11,7 @@ from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError
 from kingbus.admin.users.changes import UserOperations
 from kingbus.config import UserSection
+from kingbus.daemon.configured.cut_files import refuse_cut_tables
 from kingbus.daemon.configured.node_files import NodeFiles
 from kingbus.daemon.configured.statements import Change, Statement
 from kingbus.inputs.reasons import describe_invalid_value
@@ -31,7 +32,7 @@ def _describe_user(user: UserSection, files: NodeFiles) -> Statement | None:
             if not files.passwords.get(path):
                 return None
             values[key] = files.passwords[path]
-    return Statement(values, is_news=True)
+    return Statement(values, is_news=True, may_be_cut=user.name == files.open_user)
 
 
 class UserTopic:
@@ -43,12 +44,19 @@ class UserTopic:
         self._state = state
         self._users = users
         self._hashing = trio.Lock()  # Each hash takes 16 MiB.
+        self._last_tables: dict[str, Sequence[str]] = {}
+        """The last stored `tables` of each listed user. A file that is written slowly can drop a user, and then bring
+        it back without its list.
+        """
 
     def owns(self, subject: str) -> bool:
         return subject.startswith(_PREFIX)
 
     def describe(self, files: NodeFiles, noted: Collection[str]) -> Mapping[str, Statement]:
         config, state = files.config, self._state()
+        self._last_tables |= {name: user.tables for name, user in state.users.items() if user.is_of_files}
+        if files.is_fresh:
+            return {}
         if files.started_with.first_admin_password is not None and not state.had_first_admin:
             return {}  # An administrator of `users` would keep `auth.first-admin` from being created.
         # The file of a node that has joined with a few keys says nothing against the users in the others' files.
@@ -76,6 +84,10 @@ class UserTopic:
             detail = error.errors()[0]
             key = ".".join(map(str, detail["loc"]))
             raise BadRequestError(f"{key}: {describe_invalid_value(detail)}") from None
+        stored = self._state().users.get(name)
+        if "tables" in change.changed and (stored is None or stored.is_of_files):
+            before = self._last_tables.get(name, ()) if stored is None else stored.tables
+            refuse_cut_tables(name, before, request.tables or (), exists=stored is not None, is_open=change.may_be_cut)
         async with self._hashing:
             await self._users().store_user_of_files(request, change.changed)
         if request.tables and change.changed & {"tables", "queries_as"}:

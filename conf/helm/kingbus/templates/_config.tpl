@@ -103,6 +103,7 @@ initial-cluster:
 server:
   addr: 0.0.0.0:3390
   advertise: {{ $top.Values.server.advertise | default (printf "{pod}.%s" $domain) | replace "{pod}" $pod | quote }}
-source: {{- include "kingbus.source" $top | nindent 2 }}
 users: {{- include "kingbus.users" $top | nindent 2 }}
+{{- /* `users` must not come last: a file that ends within a list of tables is taken for one that is cut off. */}}
+source: {{- include "kingbus.source" $top | nindent 2 }}
 {{- end }}

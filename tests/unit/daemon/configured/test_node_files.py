@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from kingbus import config
-from kingbus.daemon.configured.node_files import FileWatcher, NodeFiles
+from kingbus.daemon.configured.node_files import CONFIG_STILL_LOOKS, FileWatcher, NodeFiles
 from kingbus.daemon.startup.options import options_of
 from kingbus.errors import ConfigError
 from kingbus.security.secrets import Secret
@@ -29,7 +29,7 @@ def watch(folder: Path, more: str = "", password: str = "first") -> FileWatcher:
 
 
 def settle(watcher: FileWatcher) -> NodeFiles:
-    for _ in range(3):
+    for _ in range(CONFIG_STILL_LOOKS + 3):
         watcher.look()
     assert not watcher.look()
     assert watcher.files is not None
@@ -92,3 +92,20 @@ def test_the_configuration_is_followed_with_apply_changes_while_it_is_valid(tmp_
     write_config(tmp_path, f"{key}users: [{{name: cdc}}]")
     files = settle(watcher)
     assert len(files.config.users) == len(files.faults) == applies
+
+
+def test_the_configuration_counts_only_after_it_has_stood_still_also_at_the_start(tmp_path: Path) -> None:
+    half = f"apply-changes: true\nusers:\n- name: cdc\n  role: read\n  password-file: {tmp_path}/source\n"
+    watcher = watch(tmp_path, half)
+    assert watcher.files is not None
+    assert (watcher.files.is_fresh, watcher.files.open_user) == (True, "cdc")
+    for text in (half, f"{half}  tables: [a.b]\n"):
+        write_config(tmp_path, text)
+        assert not any(watcher.look() for _ in range(CONFIG_STILL_LOOKS))
+    files = settle(watcher)
+    assert (files.is_fresh, files.open_user, files.config.users[0].tables) == (False, "", ("a.b",))
+
+    write_config(tmp_path, half)
+    (tmp_path / "source").write_text("second")
+    assert not any(watcher.look() for _ in range(CONFIG_STILL_LOOKS))
+    assert watcher.look()
