@@ -126,7 +126,7 @@ log-level: info
 #   aws-region: ""
 #   ## TLS to the source.
 #   tls:
-#     ## Whether to use TLS, and what to verify.
+#     ## Whether to use TLS, and what to verify. With `ca`, the default is `verify-ca`.
 #     mode: preferred
 #     ## The authorities; required for `verify-ca` and `verify-identity`.
 #     ca: /etc/kingbus/source-ca.pem

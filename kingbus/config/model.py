@@ -56,7 +56,7 @@ from kingbus.config.values import (
 from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address, MemberUrl, is_valid_host
 from kingbus.inputs.archive_locations import AZURE, ArchiveLocation, find_kind, parse_endpoint
 from kingbus.inputs.logins import choose_aws_region
-from kingbus.inputs.values import parse_boolean, parse_choice
+from kingbus.inputs.values import imply_source_tls_mode, parse_boolean, parse_choice
 from kingbus.problems import Problem, ProblemCode
 from kingbus.state.configuration import REPLICATION_CHANNELS_MAX
 from kingbus.texts import UUID, make_regex_validator
@@ -135,6 +135,11 @@ class TlsOptions(_Model):
     ca: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
     cert: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
     key: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
+
+    @model_validator(mode="before")
+    @classmethod
+    def _with_implied_mode(cls, data: object) -> object:
+        return imply_source_tls_mode(data)
 
 
 class PeerTlsOptions(_Model):

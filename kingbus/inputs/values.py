@@ -109,3 +109,10 @@ def _normalize_word(value: object) -> str | None:
     if not isinstance(value, (str, int)):
         return None
     return str(value).strip().lower().replace("_", "-")
+
+
+def imply_source_tls_mode(settings: object) -> object:
+    """Give raw TLS settings that name an authority but no mode the mode `verify-ca`, so that the authority is used."""
+    if isinstance(settings, dict) and settings.get("ca"):
+        return {"mode": "verify-ca"} | settings
+    return settings

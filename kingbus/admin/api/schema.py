@@ -38,6 +38,7 @@ from kingbus.inputs.user_names import (
 )
 from kingbus.inputs.values import (
     SOURCE_TLS_MODES,
+    imply_source_tls_mode,
     parse_choice,
     parse_comma_separated_list,
     parse_integer,
@@ -266,12 +267,19 @@ SourceTlsMode = Annotated[str, BeforeValidator(partial(parse_choice, choices=SOU
 
 
 class SourceTls(Body):
-    """The TLS settings for connections to the source. The files are PEM and must exist on every member."""
+    """The TLS settings for connections to the source. The files are PEM and must exist on every member. With `ca`, the
+    default mode is `verify-ca`.
+    """
 
     mode: SourceTlsMode = "preferred"
     ca: str = ""
     cert: str = ""
     key: str = ""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _with_implied_mode(cls, data: object) -> object:
+        return imply_source_tls_mode(data)
 
     @model_validator(mode="after")
     def _together(self) -> SourceTls:

@@ -84,6 +84,8 @@ def test_malformed_password_file_is_rejected_with_the_cause(tmp_path: Path, cont
         (source("compression: off"), source("compression: none")),
         (source("start-from: NOW"), source("start-from: now")),
         (source("tls: {mode: VERIFY_CA, ca: c}"), source("tls: {mode: verify-ca, ca: c}")),
+        (source("tls: {ca: c}"), source("tls: {mode: verify-ca, ca: c}")),
+        (BASE + "tls: {source: {ca: c}}", BASE + "tls: {source: {mode: verify-ca, ca: c}}"),
         (source("<<: {server-id: 7, user: x}"), source("server-id: 7")),
         (BASE + "reserve-data-size: 020", BASE + "reserve-data-size: 20 GiB"),
         (BASE + "server: {version: 8.10}", BASE + "server: {version: '8.10'}"),

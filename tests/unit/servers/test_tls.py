@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from kingbus.admin.api.schema import SourceTls
 from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.servers.errors import ReplicationImpossibleError
 from kingbus.servers.wire.tls import SourceTlsContextCache
@@ -59,3 +60,11 @@ def test_a_missing_tls_file_is_shown_in_the_status_and_fails_the_connection(tmp_
     authority_file(tmp_path).rename(tmp_path / "missing.pem")
     contexts.refresh([tls])
     assert contexts.states() == []
+
+
+@pytest.mark.parametrize(
+    ("given", "mode"),
+    [({"ca": "/ca.pem"}, "verify-ca"), ({"ca": "/ca.pem", "mode": "required"}, "required"), ({"ca": ""}, "preferred")],
+)
+def test_a_request_that_names_an_authority_and_no_mode_verifies_the_source(given: dict[str, str], mode: str) -> None:
+    assert SourceTls.model_validate(given).mode == mode
