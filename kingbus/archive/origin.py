@@ -167,7 +167,7 @@ def _decode_place(stored: Mapping[str, Any]) -> SourcePlace:
 def _strip_session_fields(session: ReceiverSession) -> ReceiverSession:
     bare = ReceiverSession()
     bare.CopyFrom(session)
-    for field in ("channel", "member_id", "term", "epoch", "start_set", "differing"):
+    for field in ("channel", "member_id", "term", "epoch", "start_set", "differing", "is_encrypted"):
         bare.ClearField(field)
     return bare
 

@@ -457,6 +457,7 @@ class ReceiverSession(_message.Message):
     MODE_FIELD_NUMBER: _builtins.int
     GTID_MODE_FIELD_NUMBER: _builtins.int
     DIFFERING_FIELD_NUMBER: _builtins.int
+    IS_ENCRYPTED_FIELD_NUMBER: _builtins.int
     channel: _builtins.int
     member_id: _builtins.int
     """who pulls; 0: nobody, what follows was restored from an archive"""
@@ -474,6 +475,8 @@ class ReceiverSession(_message.Message):
     """gtid or position; empty: gtid"""
     gtid_mode: _builtins.str
     """the source's; empty: ON"""
+    is_encrypted: _builtins.bool
+    """with TLS; from then on the TLS mode preferred acts as required"""
     @_builtins.property
     def variables(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """values of the source that are shown to replicas"""
@@ -499,10 +502,11 @@ class ReceiverSession(_message.Message):
         mode: _builtins.str = ...,
         gtid_mode: _builtins.str = ...,
         differing: _abc.Iterable[Global___HistoryDiffers] | None = ...,
+        is_encrypted: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "differing", b"differing", "epoch", b"epoch", "flavor", b"flavor", "gtid_mode", b"gtid_mode", "member_id", b"member_id", "mode", b"mode", "source_address", b"source_address", "source_id", b"source_id", "source_uuid", b"source_uuid", "source_version", b"source_version", "start_set", b"start_set", "term", b"term", "variables", b"variables"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "differing", b"differing", "epoch", b"epoch", "flavor", b"flavor", "gtid_mode", b"gtid_mode", "is_encrypted", b"is_encrypted", "member_id", b"member_id", "mode", b"mode", "source_address", b"source_address", "source_id", b"source_id", "source_uuid", b"source_uuid", "source_version", b"source_version", "start_set", b"start_set", "term", b"term", "variables", b"variables"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -107,7 +107,12 @@ from kingbus.state.choice import (
     copy_with_next_revision,
     select_gtids_written_by,
 )
-from kingbus.state.command import MIN_VERSION_FOR_READER_STOPS, downgrade_session_to_version_1, version_needed
+from kingbus.state.command import (
+    MIN_VERSION_FOR_ENCRYPTED_SESSIONS,
+    MIN_VERSION_FOR_READER_STOPS,
+    downgrade_session_to_version_1,
+    version_needed,
+)
 from kingbus.state.hosting import judge_source_hosting
 from kingbus.state.places import find_next_range
 from kingbus.state.promotion import get_unfinished_promotion
@@ -456,7 +461,7 @@ class ReplicationSessionRunner:
             first_file = "" if config.mode == FILE_POSITION_MODE else None
             if self._relay.state.is_empty:
                 first_file = await choose_start_binlog_file(config, connection)
-            session = await self._record_session_start_in_raft(config, info)
+            session = await self._record_session_start_in_raft(config, info, is_encrypted=connection.is_encrypted)
             await record_semi_sync_off_at_start(self._records, config, info)
             self._recheck_source_decision(login, examined, context())
             # On MariaDB, kill the binlog dump that the previous leader may have left open. That is safe at this point,
@@ -589,7 +594,7 @@ class ReplicationSessionRunner:
         if not decision.allows_replication:
             raise ServerNotUsableError(decision)
 
-    async def _record_session_start_in_raft(self, config: SourceConfig, info: SourceInfo) -> int:
+    async def _record_session_start_in_raft(self, config: SourceConfig, info: SourceInfo, *, is_encrypted: bool) -> int:
         """Write a Raft log entry that announces a new replication connection to the source, and return the connection's
         session number once this node has applied the entry.
         """
@@ -640,12 +645,14 @@ class ReplicationSessionRunner:
         )
         if self._lowest_version() < version_needed(Command(receiver_session=proposed)):
             downgrade_session_to_version_1(proposed)
+        proposed.is_encrypted = is_encrypted and self._lowest_version() >= MIN_VERSION_FOR_ENCRYPTED_SESSIONS
         session = await propose_and_wait_until_applied(self._node, Command(receiver_session=proposed))
         state = self._relay.state
         if state.session != session:
             raise ReplicationSessionEndedError(
                 "the Raft log refused to start a new replication session with the source"
             )
+        self._inquiry.encrypted_term = proposed.term if is_encrypted else None
         self.retry.starts_new_binlog_series = False
         self._records.mark_source_choice_used()
         return session

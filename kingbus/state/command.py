@@ -31,6 +31,8 @@ MIN_VERSION_FOR_READER_STOPS: Final = 21
 """The lowest format version of Raft log commands that can stop readers at a transaction of a new source."""
 MIN_VERSION_FOR_GAPS_IN_SHARED_DOMAINS: Final = 21
 """The lowest format version whose leaders resume at the right place after a gap for MariaDB's errant transactions."""
+MIN_VERSION_FOR_ENCRYPTED_SESSIONS: Final = 21
+"""The lowest format version of Raft log commands that can record that the relay has pulled over TLS."""
 MIN_VERSION_FOR_HARMLESS_GTIDS: Final = 20
 """The lowest format version of Raft log commands that can record which transactions change no data."""
 MIN_VERSION_FOR_REVIEWS: Final = 20
@@ -282,6 +284,8 @@ def _min_version_for_command_type(command: Command) -> int:
                 return 4
             is_plain = config.mode in {"", "gtid"} and config.flavor in {"", "mysql"}
             return 1 if is_plain and not config.compression else 2
+        case "receiver_session" if command.receiver_session.is_encrypted:
+            return MIN_VERSION_FOR_ENCRYPTED_SESSIONS
         case "receiver_session":
             session = command.receiver_session
             is_plain = not (session.mode or session.gtid_mode or session.variables)

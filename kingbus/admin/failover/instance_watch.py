@@ -654,7 +654,7 @@ class DatabaseServerMonitor:
             return PromotionAssessment(verdict="unchecked", reason=reason)
         if failure is None or isinstance(failure, SourceUnreachableError):
             return PromotionAssessment(verdict="unreachable", code=SourceDecisionCode.UNREACHABLE, reason=reason)
-        return PromotionAssessment(verdict="unfit", code=SourceDecisionCode.REFUSED, reason=reason)
+        return PromotionAssessment(verdict="unfit", code=SourceDecisionCode.REFUSED, reason=reason, hint=failure.hint)
 
 
 def _should_replicate(entry: DatabaseInstance) -> bool:

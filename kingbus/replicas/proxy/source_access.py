@@ -32,7 +32,7 @@ from kingbus.servers.login_tokens import RdsTokens
 from kingbus.servers.server_info import DEFAULT_SOURCE_TIMEOUT_SECONDS, FILE_POSITION_MODE
 from kingbus.servers.statement_link import PassThroughConnection
 from kingbus.servers.wire.driver import ClientSessionOptions
-from kingbus.servers.wire.tls import SourceTlsContextCache
+from kingbus.servers.wire.tls import SourceTlsContextCache, forbid_clear_text
 from kingbus.state.relay_state import RelayState
 
 LOGIN_SECONDS_MAX: Final = 15.0
@@ -210,11 +210,12 @@ class SourceProxyConnector:
         password = (
             RdsTokens(config.aws_region) if account.login else Secret(await self._unseal(account.encrypted_password))
         )
+        last = self._state().source
         connection = await SourceConnection.open(
             server.address,
             user=account.user,
             password=password,
-            tls=config.tls,
+            tls=forbid_clear_text(config.tls) if last is not None and last.is_encrypted else config.tls,
             # Mark the address as trusted for this login, because it comes from the relay's source configuration and not
             # from the client.
             is_trusted=True,

@@ -14,6 +14,7 @@ from kingbus.binlog.errors import TEMPORARY_ERROR_CODES
 from kingbus.inputs.reasons import X509_WRONG_HOST_CODES, pymysql_error_text
 from kingbus.mysql.errors import ProtocolError
 from kingbus.servers.errors import (
+    CR_SSL_CONNECTION_ERROR,
     HourlyLimitError,
     ServerError,
     SourceAccountUnusableError,
@@ -101,6 +102,14 @@ def translate_pymysql_error(address: str, error: pymysql.err.MySQLError) -> Serv
         return _translate_tls_error(address, handshake)
     if isinstance(cause, ssl.SSLError) and _contains_any_keyword(cause.reason or "", _CERTIFICATE_REFUSED_KEYWORDS):
         return _certificate_refused_error(address, cause.reason or "")
+    if code == CR_SSL_CONNECTION_ERROR:
+        return SourceRefusedError(
+            f"{address}: {text} (error {code})",
+            code,
+            hint="Give that server a working certificate (ssl_cert, ssl_key), and restart it. A relay that has pulled "
+            "over TLS never falls back to clear text by itself. To let it pull without TLS, run `kingbus source stop`, "
+            "`kingbus source set --tls disabled` and `kingbus source start`.",
+        )
     if isinstance(cause, TimeoutError):
         return SourceUnreachableError(
             f"{address}: no answer in time from the database server",

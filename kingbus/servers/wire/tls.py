@@ -135,8 +135,16 @@ class SourceTlsContextCache:
             return self._kept.setdefault(key, kept)
 
 
+def forbid_clear_text(tls: TlsOptions) -> TlsOptions:
+    """Return the options with the mode `required` in place of `preferred`."""
+    if tls.mode not in {"", "preferred"}:
+        return tls
+    return TlsOptions(mode="required", ca=tls.ca, cert=tls.cert, key=tls.key)
+
+
 def _tls_options_cache_key(tls: TlsOptions) -> bytes:
-    return tls.SerializeToString(deterministic=True)
+    # The two modes share a context, so that the files stay loaded when `preferred` acts as `required`.
+    return forbid_clear_text(tls).SerializeToString(deterministic=True)
 
 
 def _load_tls_files(tls: TlsOptions) -> _LoadedTlsFiles:

@@ -50,6 +50,7 @@ from kingbus.servers.session_plan import (
     describe_source_flavor_mismatch,
     explain_impossible_mode_change,
 )
+from kingbus.servers.wire.tls import forbid_clear_text
 from kingbus.source.choice.anonymous_part import AnonymousPart
 from kingbus.source.choice.anonymous_reader import AnonymousPartReader, may_have_anonymous_part
 from kingbus.source.choice.bookmarks import BinlogPlace, Bookmarks
@@ -262,6 +263,8 @@ class SourceExaminer:
         """
         self.down_since: float | None = None
         """The time, by trio's clock, since which the source's address has refused connections, or None."""
+        self.encrypted_term: int | None = None
+        """The Raft term of this node's last session, if it used TLS. During an upgrade, the log cannot record that."""
         self.answered_at = -math.inf
         """When, by trio's clock, a semi-sync source last described itself to a starting session."""
         self.gap_login: SourceLoginParameters | None = None
@@ -439,12 +442,14 @@ class SourceExaminer:
         budget = self.budget_at(login.address)
         config, choice = login.config, self._relay.state.choice
         is_chosen = choice is not None and login.address == choice.address
+        last = self._relay.state.source
+        has_used_tls = last is not None and (last.is_encrypted or last.term == self.encrypted_term)
         log_in = partial(
             self._connect,
             login.address,
             user=config.user,
             password=self._choose_password(login),
-            tls=config.tls,
+            tls=forbid_clear_text(config.tls) if has_used_tls else config.tls,
             is_trusted=login.is_trusted or self._may_send_password_to_address(login),
             compression=config.compression,
             seconds=config.connect_timeout or DEFAULT_SOURCE_TIMEOUT_SECONDS,
