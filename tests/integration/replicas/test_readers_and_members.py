@@ -44,6 +44,9 @@ def test_replica_and_debezium_have_the_primarys_rows_after_a_start_a_join_and_a_
                 assert server.checksums() == provider.primary.checksums()
                 assert not judges.judge(debezium.read_holding(), rows, None, has_gtids=True)
 
+        # A mark in the snapshot arrives before the rows of later tables. Any mark after this one is in the stream.
+        first = writers.mark()
+        wait_for(lambda: debezium.supervise() or debezium.has_mark(first), what="the snapshot", seconds=120)
         compare()
         fourth = cluster.add_member("n4")
         fourth.start_listener()
