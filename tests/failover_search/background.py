@@ -47,6 +47,8 @@ def settle(world: World) -> World:
     is_right = world.is_pulling or not relay.parsed(world.record).is_safe
     if is_right and world.is_relay_up and not world.is_checked:
         world = world._replace(is_checked=True)
+    if world.witnesses and not world.is_relay_up and mysql.is_writable(world.servers[source]):
+        world = world._replace(witnesses=frozenset())
     for guard in world.guards:
         if world.agents[guard].is_running:
             world = witness(world, guard)
@@ -115,6 +117,7 @@ def witness(world: World, guard: int, *, has_notice: bool = False) -> World:
     known = agent.testimony if agent.testimony.source == address else SemiSyncEvidence(source=address)
     if world.is_relay_up and knowledge(world, known)[0] is CommitSafety.SAFE:
         known = note_view(world.scenario.rules, known, NOW)
+        known = _note_reach(known, "lost" if relay.reach(world) in relay.LOST else "reached")
     if world.is_pulling and not doubt(world, known):
         known = _settled(address, known.started if source in agent.unreachable else 0)
     elif world.reaches(guard, source):
@@ -145,6 +148,11 @@ def _pass_by(world: World, guard: int, stall: Stall) -> World:
 @cache
 def note_view(rules: Rules, known: SemiSyncEvidence, asked_at: int) -> SemiSyncEvidence:
     return rules.note_view(known, NOW, asked_at=asked_at)
+
+
+@cache
+def _note_reach(known: SemiSyncEvidence, reach: str) -> SemiSyncEvidence:
+    return known.updated_with_reach(reach)
 
 
 @cache

@@ -101,6 +101,21 @@ def shutdown(world: World) -> Iterator[Step]:
             yield _fault(f"{NAMES[server]} is shut down", stopped(world, server))
 
 
+def confirming_shutdown(world: World) -> Iterator[Step]:
+    """Shut the source down during an outage of the relay, which confirms its waiting commits."""
+    source = relay.source_of(world)
+    if not world.is_relay_up and mysql.has_waiting_commit(world, source):
+        after = stopped(mysql.end_waiting_commits(world, source, "confirmed"), source)
+        yield _fault(f"{NAMES[source]} is shut down, and confirms its waiting commits", after)
+
+
+def outage_with_shutdown(world: World) -> Iterator[Step]:
+    """Count the shutdown during an outage as one fault, since people restart a database that hangs."""
+    for outage in relay_outage(world):
+        for step in confirming_shutdown(background.settle(outage.world)):
+            yield _fault(f"{outage.text}, and {step.text}", step.world)
+
+
 def replication_filter(world: World) -> Iterator[Step]:
     """Give a replica a filter. A restart that removes the filter again is no further fault."""
     for server in _replicas(world)[:1]:

@@ -18,7 +18,9 @@ _USUAL: Final = (
     faults.operators_promotion,
     faults.emergency_exit,
     faults.outage_with_exit,
+    faults.confirming_shutdown,
 )
+_SHUTDOWNS: Final = faults.outage_with_shutdown, faults.confirming_shutdown, faults.relay_outage, *_FAILURES
 _WITH_SEMI_SYNC: Final = frozenset({"read_only", SEMI_SYNC})
 
 _RESTARTS: Final = faults.crash, faults.operators_read_only
@@ -60,6 +62,9 @@ SCENARIOS: Final = (
     _main(name="the source has a leftover channel", faults=_RESTARTS, leftover_channel_at=0),
     Scenario(name="the candidate has a leftover channel", faults=(faults.crash,), leftover_channel_at=1),
     Scenario(name="no guard has run yet", faults=(*_RESTARTS, faults.outage_with_exit), has_guard_run=False),
+    Scenario(
+        name="a shutdown confirms waiting commits", faults=_SHUTDOWNS, option_file=_WITH_SEMI_SYNC - {"read_only"}
+    ),
     Scenario(name="a guard loses its memory", faults=(rare_faults.lost_memory, faults.crash)),
     Scenario(
         name="the only guard stalls at any step",
@@ -69,7 +74,7 @@ SCENARIOS: Final = (
     ),
     _single(
         name="one or both of two guards stall",
-        faults=(stalls.stall_with_outage,),
+        faults=(stalls.stall_with_outage, stalls.crash_before_stall_with_outage),
         has_stalls=True,
         is_mariadb=True,
         guards=2,

@@ -33,6 +33,12 @@ def stall_with_outage(world: World) -> Iterator[Step]:
             yield Step("", f"{step.text}, and {outage.text}", outage.world)
 
 
+def crash_before_stall_with_outage(world: World) -> Iterator[Step]:
+    """Crash the first source while the relay is still up, so that it may be replaced after the outage."""
+    for step in stall_with_outage(background.settle(faults.crashed(world, 0))):
+        yield Step("", f"db1 crashes, {step.text}", step.world)
+
+
 def steps(world: World) -> Iterator[Step]:
     """Let a guard wake. Until then the first source may crash in an outage, which is no further fault."""
     stalled = [each for each in world.guards if world.agents[each].stall]

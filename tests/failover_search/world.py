@@ -210,7 +210,10 @@ class World(NamedTuple):
     has_chosen_incomplete: bool = False
     """A promotion has changed the relay's source to a server that lacked rows."""
     witnesses: frozenset[int] = frozenset()
-    """With `has_stalls`: the guards that have been awake throughout every outage. The exit leaves none."""
+    """With `has_stalls`: the guards that have been awake throughout every outage.
+
+    The exit leaves none, and neither does a source that is writable during an outage.
+    """
 
     def with_server(self, index: int, server: Server | None = None, **changes: Any) -> Self:
         changed = (server or self.servers[index])._replace(**changes)

@@ -399,11 +399,12 @@ class Guard:
         for watcher in self._watchers.values():
             watcher.is_relay_away = False
         # A leader of 0.5.0 does not say whether it has checked the source, but soon does so when it pulls.
-        is_checked = view.get("is_checked_since_outage")
+        if (is_checked := view.get("is_checked_since_outage")) is None:
+            is_checked = view["reach"] == "heard"
+        if is_checked:
+            self._testimony.update_evidence(source, lambda each: each.updated_with_checked_view(asked_at=asked_at))
         safety, doubt = self._testimony.evidence_for_source(source).assess(
-            time.time(),
-            view.get("seconds_since_outage"),
-            is_checked=view["reach"] == "heard" if is_checked is None else is_checked,
+            time.time(), view.get("seconds_since_outage"), is_checked=is_checked
         )
         if safety is CommitSafety.UNKNOWN:
             return unknown_safety_obstacle(self._explain_unknown_safety(view, doubt))
@@ -413,7 +414,10 @@ class Guard:
             return unsafe_commits_obstacle(doubt)
         if safety is CommitSafety.SAFE:
             self._testimony.update_evidence(
-                source, lambda each: each.updated_with_safe_view(time.time(), asked_at=asked_at)
+                source,
+                lambda each: each.updated_with_safe_view(time.time(), asked_at=asked_at).updated_with_reach(
+                    view["reach"]
+                ),
             )
         elif view["reach"] == "heard":
             self._testimony.update_evidence(source, lambda each: each.reset_as_safe(asked_at))
@@ -438,7 +442,7 @@ class Guard:
         text = f"{reason}. Bring the source back if you can"
         if command := self._format_promotion_command():
             command += " --accept-loss" if self._count_unwatched_seconds(view) else ""
-            text += f". Otherwise promote by hand, which gives up any commits since an emergency exit: `{command}`"
+            text += f". Otherwise promote by hand, which gives up any commits that the relay lacks: `{command}`"
         return text
 
     def _count_unwatched_seconds(self, view: GuardViewData) -> int:

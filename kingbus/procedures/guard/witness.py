@@ -10,6 +10,9 @@ it promotes a server.
 the guard either sees the announcement, or has had no answer for that long. A guard that has seen it stops all guards.
 One that has missed some time holds back only itself, because another guard may have watched then.
 
+A shutdown of the source confirms the commits that wait for the relay, and from outside it looks like a crash. So after
+an outage that the relay has not checked, a guard replaces only a source that was lost before and has stayed away.
+
 All times are Unix times. A guard can stall between a question and its use of the answer, so an answer vouches only for
 the time before `asked_at`, and is assumed to have come as late as `now`.
 """
@@ -30,6 +33,10 @@ SOURCE_NEVER_SEEN_REASON: Final = (
     "the relay was down and has not caught up with the source since, and this guard has no record "
     "of that time, in which semi-sync may have been off"
 )
+SOURCE_RAN_IN_OUTAGE_REASON: Final = (
+    "the relay was down and has not caught up with the source since, and a shutdown of the source "
+    "confirms the commits that wait for the relay"
+)
 _AGEING_SECONDS: Final = GUARD_WARNING_SECONDS / 2
 
 
@@ -40,7 +47,7 @@ class CommitSafety(Enum):
     DOUBTED = auto()
     """The guard saw semi-sync off, or the announcement. The relay must be told."""
     UNKNOWN = auto()
-    """The guard has no record of the outage, or one with a gap. It holds back, but stops no other guard."""
+    """The guard cannot rule out an exit or a shutdown during the outage. It holds back, but stops no other guard."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,27 +56,32 @@ class SemiSyncEvidence:
 
     Up to the time `safe_until`, every commit that the source confirmed also reached the relay; 0 means that nothing is
     known yet. `started` is the source's start time as of `safe_until`. `seen` is the reason to believe that semi-sync
-    has been off since, or "". The field names are the keys of a JSON file.
+    has been off since, or "". `was_lost` says that the relay lost the source while its commits were safe, and that the
+    source has not been seen writable since. `checked_at` is when a leader last knew of no unchecked outage.
+    The field names are the keys of a JSON file.
     """
 
     source: str = ""
     safe_until: float = 0.0
     started: int = 0
     seen: str = ""
+    was_lost: bool = False
+    checked_at: float = 0.0
 
     def updated_with_poll_result(
         self, facts: DatabaseServerFacts, now: float, *, asked_at: float, has_notice: bool
     ) -> SemiSyncEvidence:
         """Add a poll of the source. `has_notice` means that `kingbus source semi-sync off` is running there."""
+        was_lost = self.was_lost and not facts.is_writable
         holds = facts.semi_sync is not None and facts.semi_sync.makes_commits_wait_for_ack
         if has_notice or (facts.is_writable and not holds):
-            return replace(self, seen=SEMI_SYNC_SEEN_OFF_REASON)
+            return replace(self, seen=SEMI_SYNC_SEEN_OFF_REASON, was_lost=was_lost)
         # While the relay is down, semi-sync that was switched off comes back only through a restart of the source. So
         # if semi-sync is on and the source has not restarted, it was on all the time since the last poll.
         is_same_run = bool(self.started) and facts.started == self.started
         if (holds and is_same_run) or self._was_source_watched_continuously(now):
-            return replace(self._extended(asked_at, now), started=facts.started)
-        return self
+            return replace(self._extended(asked_at, now), started=facts.started, was_lost=was_lost)
+        return replace(self, was_lost=was_lost)
 
     def updated_with_refused_connection(self, now: float, *, asked_at: float) -> SemiSyncEvidence:
         """Add a refused TCP connection. A server that is down confirms no commits, but that closes no earlier gap."""
@@ -81,6 +93,14 @@ class SemiSyncEvidence:
         The relay was up, so `kingbus source semi-sync off` would have told it directly.
         """
         return self if self.seen else self._extended(asked_at, now)
+
+    def updated_with_checked_view(self, *, asked_at: float) -> SemiSyncEvidence:
+        """Add an answer of a leader that knows of no unchecked outage."""
+        return replace(self, checked_at=asked_at)
+
+    def updated_with_reach(self, reach: str) -> SemiSyncEvidence:
+        """Add the leader's contact with the source, from an answer for which `assess` has said SAFE."""
+        return self if reach == "unknown" else replace(self, was_lost=reach == "lost")
 
     def assess(
         self, now: float, seconds_since_outage: float | None, *, is_checked: bool = False
@@ -94,8 +114,13 @@ class SemiSyncEvidence:
         # A time in the future shows that the clock was set back, and proves nothing.
         has_record = 0 < self.safe_until <= now + GUARD_WARNING_SECONDS
         outage_end = now - (seconds_since_outage or 0)
-        if is_checked or (has_record and outage_end <= self.safe_until + GUARD_WARNING_SECONDS):
+        if is_checked:
             return CommitSafety.SAFE, ""
+        if has_record and outage_end <= self.safe_until + GUARD_WARNING_SECONDS:
+            # A new leader may not have been told that its predecessor checked the outage. One of 0.4.0 reports none.
+            if self.was_lost or outage_end < self.checked_at <= now or seconds_since_outage is None:
+                return CommitSafety.SAFE, ""
+            return CommitSafety.UNKNOWN, SOURCE_RAN_IN_OUTAGE_REASON
         if has_record and seconds_since_outage is not None:
             return CommitSafety.UNKNOWN, SOURCE_NOT_MONITORED_REASON
         return CommitSafety.UNKNOWN, SOURCE_NEVER_SEEN_REASON

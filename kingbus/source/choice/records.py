@@ -89,6 +89,10 @@ def derive_source_choice(
         found = build_record_for_new_source(
             choice, known.executed, address=report.address, server_uuid=uuid, reason=decision.code.value
         )
+        if choice.promotion.commit_doubt:
+            # Without the time of a safe loss, no guard rewinds what the former source may have confirmed.
+            for former in (each for each in found.retired if each.server_uuid == choice.server_uuid):
+                former.lost_at = 0
         is_member = info.is_galera or (info.group is not None and bool(info.group.members))
         keeps_role = decision.code == SourceDecisionCode.PEER and is_member and bool(choice.server_uuid)
         found.is_replica = choice.is_replica if keeps_role else is_replica

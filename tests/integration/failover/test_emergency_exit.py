@@ -4,6 +4,7 @@ import os
 import re
 import shlex
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
@@ -42,6 +43,10 @@ class Guarded:
     def readiness(self) -> dict[str, object]:
         return self.node.receiver_status()["failover"]
 
+    def find_advice(self) -> list[str]:
+        status = self.node.receiver_status()
+        return re.findall(r"`kingbus (.*)`", status["failover"]["obstacle"]) if status["has_guard_lost_sight"] else []
+
     def exit_at(self, server):
         words = ("source", "semi-sync", "off", address(server), "--as", ADMIN_USER)
         return run_kingbus(*words, environment=self._environment)
@@ -68,26 +73,40 @@ def test_guard_does_not_fail_over_after_semi_sync_was_disabled_in_an_emergency(
         assert not site.pair.write(site.candidate)
 
 
-def test_guard_fails_over_a_source_that_died_during_a_relay_outage_once_the_relay_is_up(world: World) -> None:
+def test_a_source_that_died_in_an_outage_is_neither_replaced_nor_rewound_by_a_guard(world: World) -> None:
     with ExitStack() as stack:
         site = Guarded(world, MARIADB, stack)
         site.node.kill9()
-        site.source.kill9()
-        wait_for(lambda: "the relay: " in site.said(), what="the guard to miss the relay")
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(site.pair.write, site.source)
+            waiting = "SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_master_wait_sessions'"
+            wait_for(lambda: int(site.source.execute(waiting)[0][1]), what="a waiting commit")
+            site.source.kill9()  # A kill during a shutdown leaves the same binary log.
         site.node.start()
-        wait_for(lambda: site.pair.write(site.candidate), what="the failover", explain=site.said)
+        wait_for(lambda: "is lost, and is not replaced" in site.said(), what="the refusal", explain=site.said)
+        assert not site.pair.write(site.candidate)
+
+        words = shlex.split(wait_for(site.find_advice, what="the advice", explain=site.said)[0])
+        assert words[-1] == "--accept-loss"
+        done = run_kingbus(*words, environment=site.pair.environment())
+        assert done.returncode == 0, done
+        assert site.pair.write(site.candidate)
+        site.source.set_extra(["read_only=ON"])
+        site.source.start()
+        wait_for(lambda: "the relay has no record that" in site.said(), what="the kept commit", explain=site.said)
 
 
 def test_a_guard_that_was_stalled_in_an_outage_leaves_the_failover_to_one_that_watched(world: World) -> None:
     with ExitStack() as stack:
         site = Guarded(world, MARIADB, stack)
         stalled, first_log, site.log = site.guard, site.log, world.directory / "witness.log"
-        site.start_guard("--patience", "2s")
+        site.start_guard("--patience", "5s")
         wait_for(lambda: "would promote" in site.said(), what="the second guard", explain=site.said)
         stalled.send_signal(signal.SIGSTOP)
         wait_for(lambda: len(site.readiness()["guards"]) == 1, what="the leader to miss the first guard")
-        site.node.kill9()
         site.source.kill9()
+        wait_for(lambda: "is lost, and is not replaced" in site.said(), what="the loss", explain=site.said)
+        site.node.kill9()
         stalled.send_signal(signal.SIGCONT)
         site.node.start()
         wait_for(lambda: site.pair.write(site.candidate), what="the failover", explain=site.said)
@@ -106,11 +125,7 @@ def test_an_exit_that_no_guard_saw_lets_only_the_printed_command_promote(world: 
         site.node.start()
         site.guard.send_signal(signal.SIGCONT)
 
-        def find_advice():
-            status = site.node.receiver_status()
-            return status["has_guard_lost_sight"] and re.findall(r"`kingbus (.*)`", status["failover"]["obstacle"])
-
-        *words, acceptance = shlex.split(wait_for(find_advice, what="the advice", explain=site.said)[0])
+        *words, acceptance = shlex.split(wait_for(site.find_advice, what="the advice", explain=site.said)[0])
         assert acceptance == "--accept-loss"
         refused = run_kingbus(*words, environment=site.pair.environment())
         assert (refused.returncode, "it is unknown whether" in refused.stderr) == (1, True), refused

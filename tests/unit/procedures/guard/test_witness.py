@@ -22,7 +22,14 @@ PROTECTED = DatabaseServerFacts(
     semi_sync=SemiSyncState(word="source", settings=LOSSLESS_SEMI_SYNC_SETTINGS | {"enabled": "ON"}),
 )
 UNPROTECTED = replace(PROTECTED, semi_sync=SemiSyncState(word="source", settings={"enabled": "OFF"}))
-KNOWN = witness.SemiSyncEvidence(source="a:1", safe_until=100.0, started=5)
+KNOWN = witness.SemiSyncEvidence(source="a:1", safe_until=100.0, started=5, checked_at=100.0)
+LOST = KNOWN.updated_with_reach("lost")
+
+
+def refusing(known: witness.SemiSyncEvidence, since: int, until: int) -> witness.SemiSyncEvidence:
+    for now in range(since, until):
+        known = known.updated_with_refused_connection(now, asked_at=now)
+    return known
 
 
 def test_commits_are_marked_unsafe_as_soon_as_disabling_semi_sync_is_announced():
@@ -38,14 +45,22 @@ def test_a_source_without_semi_sync_is_unsafe_only_if_it_is_writable():
         KNOWN.updated_with_poll_result(UNPROTECTED, 101, asked_at=101, has_notice=False).assess(101, 0)[1]
         == SEMI_SYNC_SEEN_OFF_REASON
     )
-    assert KNOWN.updated_with_poll_result(restarted, 101, asked_at=101, has_notice=False).assess(101, 0)[1] == ""
+    assert KNOWN.updated_with_poll_result(restarted, 101, asked_at=101, has_notice=False).assess(101, 50)[1] == ""
 
 
-def test_failover_is_still_allowed_minutes_after_a_monitored_source_died():
-    testimony = KNOWN
-    for now in range(101, 400):
-        testimony = testimony.updated_with_refused_connection(now, asked_at=now)
-    assert testimony.assess(400, seconds_since_outage=0)[1] == ""
+def test_a_source_that_was_lost_before_the_outage_is_replaced_minutes_later():
+    assert refusing(LOST, 101, 400).updated_with_reach("unknown").assess(400, seconds_since_outage=0)[1] == ""
+
+
+def test_a_source_that_went_away_during_the_outage_is_not_replaced_until_the_relay_has_checked_it():
+    returned = LOST.updated_with_poll_result(PROTECTED, 101, asked_at=101, has_notice=False)
+    for known in (refusing(each, 102, 400) for each in (KNOWN, returned)):
+        assert known.assess(400, 0) == (witness.CommitSafety.UNKNOWN, witness.SOURCE_RAN_IN_OUTAGE_REASON)
+        assert known.assess(400, 0, is_checked=True)[1] == ""
+
+
+def test_a_new_leader_need_not_know_that_its_predecessor_has_checked_the_outage():
+    assert refusing(KNOWN, 101, 105).assess(105, seconds_since_outage=6)[1] == ""
 
 
 def test_failover_is_unsafe_if_the_source_went_unmonitored_during_a_relay_outage():
@@ -57,9 +72,9 @@ def test_failover_is_unsafe_if_the_source_went_unmonitored_during_a_relay_outage
     )
 
 
-def test_gap_in_monitoring_is_safe_only_if_the_semi_sync_source_did_not_restart():
+def test_gap_in_monitoring_closes_only_if_the_semi_sync_source_did_not_restart():
     restarted = replace(PROTECTED, started=300)
-    assert KNOWN.updated_with_poll_result(PROTECTED, 399, asked_at=399, has_notice=False).assess(400, 0)[1] == ""
+    assert KNOWN.updated_with_poll_result(PROTECTED, 399, asked_at=399, has_notice=False).is_current(400)
     assert (
         KNOWN.updated_with_poll_result(restarted, 399, asked_at=399, has_notice=False).assess(400, 0)[1]
         == SOURCE_NOT_MONITORED_REASON
