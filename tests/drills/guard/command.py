@@ -43,7 +43,7 @@ With --instances the replicas are made by `instance seed`, and a seed means five
 preferred candidate. A source restarts with a source's or a replica's settings.
 
 * crash, two-crashes (the next source too), restart, maintenance (an announced restart)
-* power-cut: the server loses its last commits, and the nodes may be killed with it
+* power-cut: the server loses its last commits, and the nodes may be killed with it; then the drill promotes
 * backup: the source crashes while the candidate holds a backup's lock
 * wipe, stranger: an empty server, or somebody else's, answers at the address
 

@@ -1,9 +1,11 @@
 """One fault of a database server, from a healthy site to the next.
 
-The drill starts servers, seeds those that lost data, and verifies those that are suspect. The guards do everything
-else.
+The drill starts servers, seeds those that lost data, verifies those that are suspect, and replaces a source that died
+with the relay. The guards do everything else.
 """
 
+import re
+import shlex
 import time
 from collections import Counter
 
@@ -98,8 +100,25 @@ class InstanceRound:
             if faults.AT_ONCE in self._fault.variants:
                 self._start(name)
             site.cluster.start()
+            if self._fault.hits_source:
+                self._promote_as_advised()
             self._struck = time.monotonic()
         self._return(name)
+        if with_relay and self._fault.hits_source and faults.AT_ONCE in self._fault.variants:
+            self._seed(name, "--erase")  # No guard rejoins a source that answered during a promotion by hand.
+
+    def _promote_as_advised(self) -> None:
+        """Run the command with which the guards leave the source to an operator."""
+        site = self._site
+        (command,) = wait_for(
+            lambda: re.findall(r"`kingbus (source failover .*)`", site.status()["failover"]["obstacle"]),
+            what="the guards' advice",
+            every=0.5,
+            tolerate=PASSING,
+        )
+        site.must(*shlex.split(command))
+        if faults.AT_ONCE not in self._fault.variants:
+            site.must("source", "review", "--accept", "commits")  # The drill compares the confirmed commits itself.
 
     def _backup(self, name: str) -> None:
         site = self._site
