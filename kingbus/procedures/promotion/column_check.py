@@ -138,9 +138,9 @@ class ColumnCheck:
                 raise PromotionError(
                     f"{text}, and readers get no statement for that",
                     hint="make the tables alike. Or wait until each reader has all that the relay has, make the same "
-                    "change of columns at each replica, stop the connectors that track the schema, and go on: kingbus "
-                    f"source failover --to {quote_shell_word(address)} --accept-unproven. Afterwards start those "
-                    "connectors so that they read the schema anew",
+                    "change of columns at each replica, stop the connectors that track the schema, and go on: "
+                    f"kingbus source failover --to {quote_shell_word(address)} --accept-unproven. Afterwards start "
+                    "those connectors so that they read the schema anew",
                 )
             self._report(f"warning: {text}. Each reader needs these columns")
         return ""
