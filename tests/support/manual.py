@@ -62,6 +62,7 @@ SECTIONS = {
     "channels": ("sources.md", "Several sources in one cluster"),
     "replica-user": ("replicas.md", "A user for replicas"),
     "replicas": ("replicas.md", "Attaching replicas"),
+    "source-tls": ("../reference/tls.md", "The source"),
     "fixed-list": ("../reference/replicas.md", "A fixed list"),
     "scaling": ("replicas.md", "Scaling"),
     "cdc": ("cdc.md", "Attaching a connector"),

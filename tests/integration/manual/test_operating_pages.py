@@ -78,6 +78,7 @@ ELSEWHERE = {
     **dict.fromkeys(("relay-setup", "relay-replacing", "relay-new-secrets", "relay-to-failover"), "test_relay_site.py"),
     "readiness": "test_readiness.py",
     "restored-source": "test_restored_source.py",
+    "source-tls": "test_source_tls.py",
     "table-filters": "test_filter_drills.py",
     "tools": "test_percona_and_gh_ost.py",
     "trial": "test_trial.py",
