@@ -51,6 +51,11 @@ def test_site_survives_a_killed_apply_and_then_the_loss_of_a_machine(scene: Setu
             guard.kill()
             guard.start("--cool-down", "0s")
         scene.primary.start()
+        wait_for(
+            lambda: (json.loads(scene.run("source", "status", "--json"))["failover"] or {}).get("candidate"),
+            what="a new guard's report to replace that of the killed ones",
+            seconds=90,
+        )
         assert "Automatic failover: ready" in scene.apply("--yes")
         scene.await_commits()
     wait_for(
