@@ -60,6 +60,19 @@ class KingbusError(Exception):
         return [self.explain()]
 
 
+class UnacceptedRiskError(KingbusError):
+    """A command knows that going on would lose data or give a wrong result, and has changed nothing.
+
+    `option` accepts this risk. `instead` is the safe way on, if there is one.
+    """
+
+    def __init__(self, risk: str, *, option: str, instead: str = "") -> None:
+        accept = f"to accept that, add {option}"
+        super().__init__(risk, hint=f"{instead}; or, {accept}" if instead else accept)
+        self.with_outcome(NOTHING_CHANGED)
+        self.option = option
+
+
 class ItemizedError(KingbusError):
     """An error whose message is followed by indented lines, such as findings and advice."""
 

@@ -17,6 +17,7 @@ import typer
 
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.help_sections import add_help_sections
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.target_tls import add_target_tls_options
 from kingbus.cli.common.trust import add_https_options, reset_https_options
@@ -138,24 +139,24 @@ def run_cli_command(arguments: list[str] | None = None) -> int:
         code = command.main(arguments, prog_name="kingbus", standalone_mode=False)
     except UsageError as error:
         print_stderr(f"kingbus: {error.explain()}")
-        return 2
+        return ExitCode.USAGE
     except ConfigError as error:
         for problem in error.problems:
             print_stderr(f"kingbus: {problem}")
-        return 2
+        return ExitCode.USAGE
     except KingbusError as error:
         first, *others = error.explain_in_lines()
         for line in f"kingbus: {first}", *others:
             # An error has no --json, so shorten only the sets that its limit on length has cut anyway.
             print_stderr(shorten_gtid_sets(line, whole="", longest=ERROR_MESSAGE_CHARACTERS_MAX - WHOLE_SET_CHARS_MAX))
-        return 1
+        return ExitCode.FAILED
     except KeyboardInterrupt, typer.Abort:
-        return 1
+        return ExitCode.FAILED
     except BrokenPipeError:
         # The program reading our output has exited, as with `| head`. Redirect stdout to /dev/null, so that Python does
         # not report another BrokenPipeError when it flushes at exit.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return 1
+        return ExitCode.FAILED
     except Exception as error:  # noqa: BLE001 - one line instead of a traceback
         return _print_error_and_get_exit_code(error)
     finally:
@@ -182,7 +183,7 @@ def _print_error_and_get_exit_code(error: Exception) -> int:
     if os.environ.get("KINGBUS_TRACEBACK"):
         raise error
     print_stderr(f"kingbus: unexpected {type(error).__name__}: {error}")
-    return 1
+    return ExitCode.FAILED
 
 
 def main() -> None:

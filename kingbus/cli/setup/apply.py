@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.cli.common.options import TokenFileOption
+from kingbus.cli.common.outcomes import ask
 from kingbus.cli.common.output import print_stdout
 from kingbus.cli.common.trust import read_ca_certificates
 from kingbus.cli.setup import connection
@@ -107,7 +108,7 @@ def apply(
             _say("The checks have passed, and nothing was changed.")
             return
         if plan.steps and not yes:
-            _confirm()
+            ask("Go ahead?")
             runner.plan_again(work)
             state, plan = work.state, work.plan
         runner.try_remaining_logins(work)
@@ -147,13 +148,6 @@ def _describe(plan: Plan, readers: list[str]) -> Iterator[str]:
     for title, lines in (("Risks:", plan.risks + readers), ("Notes:", plan.notes), ("Afterwards:", plan.reminders)):
         if lines:
             yield from (title, *(f"  * {line}" for line in lines))
-
-
-def _confirm() -> None:
-    if not sys.stdin.isatty():
-        raise KingbusError("nothing was changed", hint="to follow this plan, add --yes")
-    if not typer.confirm("Go ahead?", err=True):
-        raise KingbusError("nothing was changed")
 
 
 def _list_remaining(site: Site, folder: Path, state: SiteState, *, is_complete: bool) -> Iterator[str]:
