@@ -125,7 +125,7 @@ def apply(
             if site.kind.has_guards:
                 remaining += _list_remaining(site, folder, state, is_complete=feature is CheckedFeature.FAILOVER)
             else:
-                remaining += _list_for_connectors(site, folder, state, user, target_password_file)
+                remaining += _list_for_connectors(site, folder, state)
             remaining += [*readers, *plan.reminders]
             _say("", goal.await_goal(work))
         finally:
@@ -177,22 +177,23 @@ def _list_remaining(site: Site, folder: Path, state: SiteState, *, is_complete: 
     yield f"Keep {folder} private, and back it up: it has the passwords and the cluster key."
 
 
-def _list_for_connectors(
-    site: Site, folder: Path, state: SiteState, user: str, password_file: Path | None
-) -> Iterator[str]:
+def _list_for_connectors(site: Site, folder: Path, state: SiteState) -> Iterator[str]:
     from kingbus.procedures.setup.folder import folder_files, templates
+    from kingbus.procedures.setup.folder.site import SNAPSHOT_PASSWORD_FILE, SNAPSHOT_USER
 
-    file = quote_shell_word(folder / site.kind.proxy_file)
+    file, secret = quote_shell_word(folder / site.kind.proxy_file), folder / SNAPSHOT_PASSWORD_FILE
+    if site.former and path_exists(secret):
+        yield f"The password of {SNAPSHOT_USER} stays. To change it, see docs/operating/managed-primary.md."
     if not state.cluster.has_readers:
-        create = f"kingbus user create cdc --role replication --queries-as {quote_shell_word(user)}"
-        if password_file:
-            create += f" --queries-password-file {quote_shell_word(password_file)}"
+        if path_exists(secret):
+            account = f"--queries-as {SNAPSHOT_USER} --queries-password-file {quote_shell_word(secret)}"
+            yield (
+                f"Create a connector's user. Its queries run at the primary as {SNAPSHOT_USER}, which can read the "
+                f"databases that it was created for.\n      kingbus user create cdc --role replication {account}"
+            )
         else:
-            create = f"KINGBUS_QUERIES_PASSWORD=... {create}"
-        yield (
-            f"Create a connector's user. Its queries run at the primary as {user}, with that password and all its "
-            f"privileges; docs/operating/cdc.md has a narrower account.\n      {create}"
-        )
+            page = "login-tokens.md" if site.login else "cdc.md"
+            yield f"Create a connector's user, and an account for it that only reads: see docs/operating/{page}."
         address = templates.find_relay_bind(folder_files.read(folder, site.kind.proxy_file).decode(errors="replace"))
         yield f"Start HAProxy beside the connector, and point the connector at {address}.\n      haproxy -f {file}"
     elif site.changes:

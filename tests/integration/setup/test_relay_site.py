@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 import pymysql
 import pytest
 
-from kingbus.procedures.setup.folder.site import Site
+from kingbus.procedures.setup.folder.site import SNAPSHOT_PASSWORD_FILE, SNAPSHOT_USER, Site
 from tests.drills.clients import toolchains
 from tests.drills.primary import databases, judges
 from tests.drills.primary.readers import Connector
@@ -70,6 +70,10 @@ class Journey:
             stack.enter_context(self.writers)
             self.login = self.site.open_to_connectors(self.site.set_up())
             assert len(self.site.voters()) == 3
+            with proxy.connect(self.login) as connection, connection.cursor() as cursor:
+                for sql in (f"DELETE FROM {judges.TABLE}", "SELECT * FROM mysql.user"):
+                    with pytest.raises(pymysql.OperationalError, match="denied"):
+                        cursor.execute(sql)
             self._attach(self.behind_relay, proxy.connect(self.login), host=proxy.host, port=proxy.port, **self.login)
             self.connector = Connector(connector, proxy, self.login | _TLS, self._world.directory / "connector")
             stack.enter_context(self.connector)
@@ -132,16 +136,17 @@ class Journey:
     def _check_passwords(self) -> None:
         """Check that only the new password works, also at a standby, and that no binary log has any."""
         now = self.site.settings
-        ours = "SELECT user FROM mysql.user WHERE user LIKE 'kingbus%'"
+        ours = "SELECT user FROM mysql.user WHERE user LIKE 'kingbus%' ORDER BY user"
         assert not self.behind_relay.execute(ours)
         for server in (self.primary, self.direct):
-            assert server.execute(ours) == ((now.relay.name,),)
+            assert server.execute(ours) == ((now.relay.name,), (SNAPSHOT_USER,))
             server.connect(user=now.relay.name, password=now.relay.password.reveal()).close()
             for old in self._earlier:
                 with pytest.raises(pymysql.OperationalError, match="Access denied"):
                     server.connect(user=old.relay.name, password=old.relay.password.reveal())
         accounts = [account for each in (*self._earlier, now) for account in (each.relay, each.admin)]
         passwords = [ADMIN_PASSWORD, self.login["password"], *(each.password.reveal() for each in accounts)]
+        passwords.append((self.site.folder / SNAPSHOT_PASSWORD_FILE).read_text().strip())
         for server in (self.primary, self.direct, self.behind_relay):
             log = b"".join(server.binlog_path(name).read_bytes() for name in server.binlog_files())
             assert server is self.behind_relay or now.relay.name.encode() in log

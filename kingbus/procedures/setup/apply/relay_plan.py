@@ -1,7 +1,7 @@
 """Plans the changes that a relay-only site still needs. It leaves every server alone but the source. No I/O."""
 
 from kingbus.procedures.setup.apply.plan import Plan, list_node_reminders
-from kingbus.procedures.setup.folder.site import SetupError, Site
+from kingbus.procedures.setup.folder.site import SNAPSHOT_USER, SetupError, Site
 from kingbus.procedures.setup.prepare import relay_rules
 from kingbus.procedures.setup.running import checks, logged_accounts
 from kingbus.procedures.setup.running.accounts import AccountState
@@ -24,10 +24,15 @@ def make_relay_plan(site: Site, state: SiteState) -> Plan:
         )
     if not cluster.source:
         relay_rules.require_source(primary.survey)
-    if _lacks_account(site, primary.relay_account, cluster):
+    if lacks_account := _lacks_account(site, primary.relay_account, cluster):
         _require_new_account(site, primary)
         text = f"{primary.relay_account.describe_work(site.relay.name, primary.address)}, which its replicas get too"
         steps.append(Step(Action.RELAY_ACCOUNT, primary.address, text))
+    # A site with tokens is to have no password at the primary.
+    if (lacks_account or not cluster.source) and not (cluster.has_readers or site.login):
+        checks.require_logged_accounts(site, primary)
+        text = f"create the account {SNAPSHOT_USER} at {primary.address}, which reads its databases for connectors"
+        steps.append(Step(Action.SNAPSHOT_ACCOUNT, primary.address, text))
     if cluster.is_stopped or not cluster.source:
         checks.require_nodes(cluster)
         steps.append(Step(Action.PULL, primary.address, f"start pulling from {primary.address}"))

@@ -11,7 +11,7 @@ from typing import Final
 
 from kingbus.errors import KingbusError
 from kingbus.procedures.candidate_settings import Disputed, list_candidate_warnings
-from kingbus.procedures.setup.apply import backlog, machines, replication
+from kingbus.procedures.setup.apply import backlog, machines, replication, snapshot_account
 from kingbus.procedures.setup.apply.context import PULL_SECONDS_MAX, Context
 from kingbus.procedures.setup.apply.plan import Plan, Trial, make_plan
 from kingbus.procedures.setup.apply.rehearsal import Rehearsal
@@ -149,6 +149,7 @@ PERFORM: Final[Mapping[Action, Performer]] = {
     Action.DROP_USER: _each(machines.drop_user),
     Action.SEED: _seed,
     Action.RELAY_ACCOUNT: _each(replication.create_relay_account),
+    Action.SNAPSHOT_ACCOUNT: _each(snapshot_account.create),
     Action.PULL: _once(replication.pull),
     Action.AWAIT_PULL: _once(replication.await_pull),
     Action.ACKNOWLEDGE: _once(replication.acknowledge),

@@ -23,6 +23,8 @@ CA_FILE: Final = "ca.pem"
 KEY_FILE: Final = layout.CLUSTER_KEY_FILE
 PROXY_FILE: Final = "haproxy.cfg"
 RELAY_PROXY_FILE: Final = "relay.cfg"
+SNAPSHOT_USER: Final = "kingbus_snapshots"
+SNAPSHOT_PASSWORD_FILE: Final = "snapshots.password"
 TARGET_CA_FILE: Final = "servers-ca.pem"
 """The copy of --target-tls-ca, if `prepare` was given one."""
 

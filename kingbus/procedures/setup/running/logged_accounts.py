@@ -4,7 +4,7 @@ The statements are logged, so that a standby or the next primary has the account
 binary log, and they succeed at a replica whether or not it has the account.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import closing
 from typing import Final
 
@@ -60,9 +60,18 @@ def build_login(account: Account, dialect: ReplicationSqlDialect) -> str:
 
 
 def build_creation(
-    account: Account, hosts: Sequence[str], facts: DatabaseServerFacts, partial_revokes: str | None = None
+    account: Account,
+    hosts: Sequence[str],
+    facts: DatabaseServerFacts,
+    partial_revokes: str | None = None,
+    grants: Mapping[str, Sequence[str]] | None = None,
 ) -> list[str]:
-    """Build the statements that create an account. The first one keeps the GRANT from stopping a replica."""
+    """Build the statements that create an account. The first one keeps a GRANT from stopping a replica.
+
+    `grants` has the privileges by level. By default, they are the relay's.
+    """
+    if grants is None:
+        grants = {"*.*": list_privileges(facts)}
     dialect, names = facts.dialect, spell_accounts(account.name, hosts)
     logins = ", ".join(f"{name} {build_login(account, dialect)}" for name in names)
     expiry = accounts.build_expiry_clause(dialect) if account.password else ""
@@ -70,18 +79,28 @@ def build_creation(
     grantor = f" AS {names[0]} WITH ROLE NONE" if partial_revokes == "ON" else ""
     return [
         f"CREATE USER IF NOT EXISTS {logins}{expiry}",
-        f"GRANT {', '.join(list_privileges(facts))} ON *.* TO {', '.join(names)}{grantor}",
+        *(
+            f"GRANT {', '.join(privileges)} ON {level} TO {', '.join(names)}{grantor if level == '*.*' else ''}"
+            for level, privileges in grants.items()
+        ),
     ]
 
 
-def create(server: AdminServerConnection, account: Account, facts: DatabaseServerFacts, *, like: str = "") -> None:
+def create(
+    server: AdminServerConnection,
+    account: Account,
+    facts: DatabaseServerFacts,
+    *,
+    like: str = "",
+    grants: Mapping[str, Sequence[str]] | None = None,
+) -> None:
     """Create an account for the hosts of the user `like`, or its own, or else for any host."""
     hosts = read_hosts(server, like or account.name) or accounts.choose_hosts(server)
     if account.password and not facts.dialect.is_mariadb:
         # For an account that exists, MySQL 8.0 logs CREATE USER with the password itself, and 5.7 does not log it.
         drop(server, account.name)
     partial_revokes = server.variables(("partial_revokes",)).get("partial_revokes")
-    _run(server, build_creation(account, hosts, facts, partial_revokes))
+    _run(server, build_creation(account, hosts, facts, partial_revokes, grants))
 
 
 def set_password(server: AdminServerConnection, account: Account) -> None:

@@ -16,6 +16,7 @@ class Action(Enum):
     """It comes before a seed, which replaces the record of the lost server and may reuse its user's name."""
     SEED = auto()
     RELAY_ACCOUNT = auto()
+    SNAPSHOT_ACCOUNT = auto()
     PULL = auto()
     AWAIT_PULL = auto()
     ACKNOWLEDGE = auto()

@@ -8,6 +8,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.readiness.inspection import ServerInspection
 from kingbus.procedures.setup.apply.relay_plan import make_relay_plan
+from kingbus.procedures.setup.apply.snapshot_account import list_grants
 from kingbus.procedures.setup.folder import templates
 from kingbus.procedures.setup.folder.changes import Changes
 from kingbus.procedures.setup.folder.site import GUARDED, RELAY_ONLY, Account, Node, SetupError, Site
@@ -59,8 +60,15 @@ def plan(server, site=SITE, cluster=None):
 
 
 def test_a_new_site_gets_an_account_and_pulls_and_a_finished_one_nothing():
-    assert [step.action for step in plan(primary()).steps] == [Action.RELAY_ACCOUNT, Action.PULL]
+    actions = [step.action for step in plan(primary()).steps]
+    assert actions == [Action.RELAY_ACCOUNT, Action.SNAPSHOT_ACCOUNT, Action.PULL]
     assert not plan(primary(relay_account=AccountState.FOREIGN), cluster=PULLING).steps
+
+
+@pytest.mark.parametrize(("version", "lock"), [("8.0.33", "FLUSH_TABLES"), ("5.7.44", "RELOAD")])
+def test_the_account_for_snapshots_reads_only_the_users_databases(version, lock):
+    grants = list_grants(primary(version, "ALL PRIVILEGES").facts, ["mysql", "my_ql"], has_wildcards=True)
+    assert grants == {"*.*": ["REPLICATION CLIENT", lock], r"`my\_ql`.*": ["SELECT", "LOCK TABLES"]}
 
 
 @pytest.mark.parametrize("gtid_mode", ["ON", "OFF", "ON_PERMISSIVE"])
@@ -157,7 +165,8 @@ def test_calling_off_failover_drops_its_servers_and_their_nodes_but_no_other_cha
 @pytest.mark.parametrize("site", [SITE, WITH_TOKENS])
 def test_a_first_start_that_was_undone_after_a_pull_gets_its_account_again(site):
     undone = ClusterState(source=DB, relay_user="relay")
-    assert [step.action for step in plan(primary(), site, undone).steps] == [Action.RELAY_ACCOUNT, Action.PULL]
+    accounts = [Action.RELAY_ACCOUNT] if site.login else [Action.RELAY_ACCOUNT, Action.SNAPSHOT_ACCOUNT]
+    assert [step.action for step in plan(primary(), site, undone).steps] == [*accounts, Action.PULL]
     assert [step.action for step in plan(primary(), site, replace(undone, relay_user="own")).steps] == [Action.PULL]
 
 
