@@ -31,8 +31,8 @@ metrics-addr: 127.0.0.1:2728
 initial-cluster-state: new
 
 ## How many founders must answer that they are empty before they found the cluster: `all` or
-## `majority`. Without this key it is `majority`, which lets two of three nodes that boot without
-## their data volumes found the cluster a second time.
+## `majority`. With `majority`, two of three nodes that boot without their data volumes can found the
+## cluster a second time, and an archive that cannot be read does not stop them.
 initial-cluster-quorum: all
 
 ## How often the leader sends a heartbeat.
@@ -100,7 +100,8 @@ log-level: info
 #   user: repl
 #   ## File with the password; or set `KINGBUS_SOURCE_PASSWORD`.
 #   password-file: /etc/kingbus/source.password
-#   ## Acknowledge transactions to the source once a majority has them on disk.
+#   ## Acknowledge transactions to the source once a majority has them on disk. A new cluster of one
+#   ## node also needs `kingbus source set --semi-sync` once.
 #   semi-sync: false
 #   ## The server id shown to source and replicas; 0 is the cluster's own.
 #   server-id: 0

@@ -69,7 +69,6 @@ data:
     peer-url: http://kingbus-0.nodes.kingbus.svc.cluster.local:9590
     metrics-addr: 0.0.0.0:2728
     initial-cluster: kingbus-0=http://kingbus-0.nodes.kingbus.svc.cluster.local:9590,kingbus-1=http://kingbus-1.nodes.kingbus.svc.cluster.local:9590,kingbus-2=http://kingbus-2.nodes.kingbus.svc.cluster.local:9590
-    initial-cluster-quorum: all
     data-dir: /var/lib/kingbus
     reserve-data-size: 80GB
     source:
@@ -86,7 +85,6 @@ data:
     peer-url: http://kingbus-1.nodes.kingbus.svc.cluster.local:9590
     metrics-addr: 0.0.0.0:2728
     initial-cluster: kingbus-0=http://kingbus-0.nodes.kingbus.svc.cluster.local:9590,kingbus-1=http://kingbus-1.nodes.kingbus.svc.cluster.local:9590,kingbus-2=http://kingbus-2.nodes.kingbus.svc.cluster.local:9590
-    initial-cluster-quorum: all
     data-dir: /var/lib/kingbus
     reserve-data-size: 80GB
     source:
@@ -103,7 +101,6 @@ data:
     peer-url: http://kingbus-2.nodes.kingbus.svc.cluster.local:9590
     metrics-addr: 0.0.0.0:2728
     initial-cluster: kingbus-0=http://kingbus-0.nodes.kingbus.svc.cluster.local:9590,kingbus-1=http://kingbus-1.nodes.kingbus.svc.cluster.local:9590,kingbus-2=http://kingbus-2.nodes.kingbus.svc.cluster.local:9590
-    initial-cluster-quorum: all
     data-dir: /var/lib/kingbus
     reserve-data-size: 80GB
     source:

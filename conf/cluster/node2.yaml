@@ -5,7 +5,6 @@ peer-url: http://127.0.0.1:9591
 admin-url: http://127.0.0.1:9596
 metrics-addr: 127.0.0.1:2729
 initial-cluster: kingbus-1=http://127.0.0.1:9590,kingbus-2=http://127.0.0.1:9591,kingbus-3=http://127.0.0.1:9592
-initial-cluster-quorum: all
 initial-cluster-state: new
 heartbeat-interval: 100ms
 election-timeout: 1s

@@ -4,7 +4,6 @@ peer-url: http://node3:9590
 admin-url: http://node3:9595
 metrics-addr: 0.0.0.0:2728
 initial-cluster: node1=http://node1:9590,node2=http://node2:9590,node3=http://node3:9590
-initial-cluster-quorum: all
 data-dir: /var/lib/kingbus
 reserve-data-size: 4GB
 segment-size: 64MB

@@ -395,7 +395,7 @@ class Config(_Model):
     metrics_addr: Annotated[Address, BeforeValidator(read_metrics_address)] = Address(host="127.0.0.1", port=2728)
     initial_cluster: Annotated[MemberNamesAndUrls, BeforeValidator(read_initial_cluster)] = ()
     initial_cluster_state: Literal["new", "existing"] = "new"
-    initial_cluster_quorum: Literal["all", "majority"] = "majority"
+    initial_cluster_quorum: Literal["all", "majority"] = "all"
     heartbeat_interval: DurationWithUnit = 0.1
     election_timeout: DurationWithUnit = 1.0
     batch_interval: Annotated[float, BeforeValidator(read_batch_interval)] = 0.01

@@ -27,7 +27,6 @@ def write_config(directory: Path, number: int, ports: list[int]) -> Path:
         f"admin-url: http://127.0.0.1:{base}\n"
         f"metrics-addr: 127.0.0.1:{base + 2}\n"
         f"initial-cluster: {peers}\n"
-        "initial-cluster-quorum: all\n"
         f"data-dir: {folder / 'data'}\n"
         "reserve-data-size: 2GB\n"
         "segment-size: 64MB\n"

@@ -14,7 +14,7 @@ SMALL = {"reserve-data-size": "64MB", "segment-size": "16MB"}
 
 @pytest.fixture
 def cluster(tmp_path):
-    made = KingbusCluster(tmp_path, settings={**SMALL, "initial-cluster-quorum": "all"})
+    made = KingbusCluster(tmp_path, settings=SMALL)
     yield made
     made.__exit__()
 
@@ -72,7 +72,7 @@ def test_an_archive_that_is_missing_or_of_an_earlier_cluster_stops_the_founding(
     node.kill9()
     shutil.rmtree(node.data_dir)
     before = sorted(archive.rglob("*"))
-    node.configure(initial_cluster_quorum=None)
+    node.configure(initial_cluster_quorum="majority")
     node.launch()
     node.wait_output("belongs to an earlier cluster")
     assert (sorted(archive.rglob("*")), node.data_dir.exists()) == (before, False)

@@ -135,7 +135,8 @@ class DescribedSource:
         if stored.semi_sync and not config.semi_sync:
             self._source.refuse_to_block_commits()
         config = self._source.check_config(config)
-        return hold_semi_sync(config) if not stored.semi_sync and self._source.list_unheard_founders() else config
+        is_held = not stored.semi_sync and (stored.semi_sync_awaits_founders or self._source.list_unheard_founders())
+        return hold_semi_sync(config) if is_held else config
 
     async def _log_in(self, config: SourceConfig, address: str, passwords: Collection[str]) -> str:
         """Return the first of the passwords with which the server can be a source."""

@@ -1,7 +1,8 @@
-"""Holds back the semi-sync that a configuration file asks for, until every founder has been heard.
+"""Holds back the semi-sync that a configuration file asks for, while the cluster may have been founded by mistake.
 
-A majority of empty nodes may be machines that booted without their volumes, while the silent founder has the real log.
-Commits that they acknowledged would vanish from the relay when the volumes return. This module does no I/O.
+Empty nodes may be machines that booted without their volumes. Commits that they acknowledged would vanish from the
+relay when the volumes return. The hold ends when every founder has been heard. A lone founder has nobody to hear, so
+only a command ends its hold. This module does no I/O.
 """
 
 from collections.abc import Container, Iterable, Sequence
@@ -23,6 +24,12 @@ def find_unheard_founders(cluster: Cluster, heard: Container[int]) -> list[str]:
     return sorted(each.name for each in founders if each.id not in heard)
 
 
+def was_founded_alone(cluster: Cluster) -> bool:
+    """Return whether one empty node began the cluster. A restore or a recovery gives a cluster another kind of id."""
+    ids = (*(each.id for each in cluster), *cluster.removed)
+    return any(derive_cluster_id([each]) == cluster.cluster_id for each in ids)
+
+
 def hold_semi_sync(config: SourceConfig) -> SourceConfig:
     """Return a copy in which semi-sync, if it is on, awaits the founders."""
     held = copy_protobuf_message(config)
@@ -38,15 +45,27 @@ def release_semi_sync(config: SourceConfig) -> SourceConfig:
     return released
 
 
-def explain_held_semi_sync(problems: Iterable[Problem], address: str, unheard: Sequence[str]) -> tuple[Problem, ...]:
+def explain_held_semi_sync(
+    problems: Iterable[Problem], address: str, cluster: Cluster, unheard: Sequence[str]
+) -> tuple[Problem, ...]:
     """Add the hold to a source's problems, and replace their advice to acknowledge commits."""
-    names = ", ".join(unheard)
-    action = (
-        f"start {names}. If the cluster has run before, first stop the running nodes, and start them again with their "
-        "data volumes mounted"
-    )
-    advice = f"{action}. Only if this cluster is really new, and cannot wait: `{ENABLE_RELAY_ACKS_COMMAND}`"
-    text = f"the relay acknowledges no commit: its cluster was founded without {names}, which may hold an earlier log"
+    if was_founded_alone(cluster):
+        text = "the relay acknowledges no commit: one node has founded its cluster alone, on an empty data directory"
+        advice = action = (
+            f"if this cluster is new, run `{ENABLE_RELAY_ACKS_COMMAND}`. If it has run before, stop that node instead, "
+            "and start it again with its data volume mounted"
+        )
+    elif names := ", ".join(unheard):
+        text = (
+            f"the relay acknowledges no commit: its cluster was founded without {names}, which may hold an earlier log"
+        )
+        action = (
+            f"start {names}. If the cluster has run before, first stop the running nodes, and start them again with "
+            "their data volumes mounted"
+        )
+        advice = f"{action}. Only if this cluster is really new, and cannot wait: `{ENABLE_RELAY_ACKS_COMMAND}`"
+    else:
+        return tuple(problems)
     return (
         Problem(code=ProblemCode.FOUNDER_UNHEARD, subject=address, text=text, action=action, advice=advice),
         *(

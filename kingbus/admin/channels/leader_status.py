@@ -15,6 +15,7 @@ from kingbus.admin.failover.guards import GuardOperations
 from kingbus.admin.failover.instances import DatabaseServerOperations
 from kingbus.admin.failover.reviews import list_leftover_problems
 from kingbus.admin.users.login_watch import SourceLoginWatch
+from kingbus.membership.cluster import Cluster
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.replicas.server.served_properties import ClusterServerIdentity
 from kingbus.source.monitor.demotion import name_reopening_obstacle
@@ -46,6 +47,7 @@ class LeaderSourceStatusReporter:
     readers: ReaderWatch
     logins: SourceLoginWatch
     channel_name: Callable[[], str]
+    cluster: Callable[[], Cluster]
     unheard_founders: Callable[[], list[str]]
     clock: Callable[[], float]
 
@@ -62,9 +64,10 @@ class LeaderSourceStatusReporter:
         problems = tuple(name_reopening_obstacle(each, obstacle, self.channel_name()) for each in status.problems)
         status = replace(status, problems=problems)
         config = state.source_config
-        if config is not None and config.semi_sync_awaits_founders and (unheard := self.unheard_founders()):
+        if config is not None and config.semi_sync_awaits_founders:
             address = status.address or config.addresses[0]
-            status = replace(status, problems=explain_held_semi_sync(status.problems, address, unheard))
+            problems = explain_held_semi_sync(status.problems, address, self.cluster(), self.unheard_founders())
+            status = replace(status, problems=problems)
         with_sets = asked.get("gtids") is not False
         found = views.describe_receiver_status(state, status, self.identity, with_sets=with_sets)
         found.keeps_instances = self.receiver.records.can_record_instances

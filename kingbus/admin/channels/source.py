@@ -12,7 +12,12 @@ from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, SourceRefusedError
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.channels.command_reports import CommandReports
-from kingbus.admin.channels.held_semi_sync import find_unheard_founders, hold_semi_sync, release_semi_sync
+from kingbus.admin.channels.held_semi_sync import (
+    find_unheard_founders,
+    hold_semi_sync,
+    release_semi_sync,
+    was_founded_alone,
+)
 from kingbus.admin.channels.leader_status import LeaderSourceStatusReporter
 from kingbus.admin.channels.reader_watch import ReaderWatch
 from kingbus.admin.channels.source_change import apply_change_source_sql, merge_source_change
@@ -57,6 +62,7 @@ from kingbus.recovery.left_out import parse_compressed_gtid_text
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.replicas.proxy.source_access import SourceProxyConnector
 from kingbus.replicas.server.served_properties import ClusterServerIdentity
+from kingbus.servers.semi_sync import ENABLE_RELAY_ACKS_COMMAND
 from kingbus.servers.server_info import AUTO_MODE, FILE_POSITION_MODE, GTID_MODE
 from kingbus.servers.session_plan import (
     defer_change_to_gtids,
@@ -72,6 +78,7 @@ from kingbus.source.receiver import BinlogReceiver
 from kingbus.source.status import ReceiverStatus
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.retention import OldestBinlogNeededByReplica
+from kingbus.texts import add_channel_option_to_commands
 
 _log = get_logger("admin")
 
@@ -222,6 +229,7 @@ class SourceOperations:
             guards=self.guards,
             instance_operations=self.instances,
             channel_name=self.stored.channel_name,
+            cluster=lambda: node.cluster,
             unheard_founders=self.list_unheard_founders,
             clock=clock,
         )
@@ -511,7 +519,14 @@ class SourceOperations:
         async with self.stored.lock:
             if not self.has_never_stored_source:
                 return
-            if config.semi_sync and (unheard := self.list_unheard_founders()):
+            if config.semi_sync and len(self._node.cluster) == 1 and was_founded_alone(self._node.cluster):
+                config = hold_semi_sync(config)
+                command = add_channel_option_to_commands(ENABLE_RELAY_ACKS_COMMAND, self.stored.channel_name())
+                _log.warning(
+                    "no commit is acknowledged, because this node has founded its cluster alone",
+                    hint=f"If the cluster is new, run `{command}`. Otherwise start the node with its data volume.",
+                )
+            elif config.semi_sync and (unheard := self.list_unheard_founders()):
                 config = hold_semi_sync(config)
                 _log.warning("no commit is acknowledged until every founder has been heard", awaited=",".join(unheard))
             await self.propose_source_config(config, password)
@@ -533,7 +548,7 @@ class SourceOperations:
         if stored is None or not stored.semi_sync_awaits_founders:
             return False
         # An older leader keeps the flag when an operator switches semi-sync on.
-        return stored.semi_sync or not self.list_unheard_founders()
+        return stored.semi_sync or not (was_founded_alone(self._node.cluster) or self.list_unheard_founders())
 
     def list_unheard_founders(self) -> list[str]:
         return find_unheard_founders(self._node.cluster, {self._node.status().member_id, *self._relays.state.members})

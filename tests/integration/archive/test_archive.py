@@ -41,7 +41,7 @@ def test_new_replica_reads_purged_binlogs_from_the_s3_archive(world: World, inst
         "compression": compression,
         **keys(world.directory),
     }
-    cluster = world.cluster(archive=archive)
+    cluster = world.cluster(archive=archive, initial_cluster_quorum="majority")  # The store is not up yet.
     cluster.start_receiver(source)
     cluster.start_listeners()
     write_files(source, 2)
@@ -220,7 +220,7 @@ def test_unresponsive_s3_endpoint_does_not_block_node_shutdown(world: World) -> 
             "endpoint": f"http://127.0.0.1:{silent.getsockname()[1]}",
             **keys(world.directory),
         }
-        node = world.node("n1", archive=archive)
+        node = world.node("n1", archive=archive, initial_cluster_quorum="majority")
         node.start()
         silent.settimeout(30)
         # The start has asked, and then the archiver.

@@ -26,7 +26,6 @@ def start_relay(world: World) -> tuple[MySQLServer, KingbusCluster]:
     cluster = prepare_pods(world, 3)
     for pod in cluster:
         pod.configure(
-            initial_cluster_quorum="all",
             source={"addr": f"{source.host}:{source.port}", "user": REPLICATION_USER, "password-file": str(password)},
             archive={"to": str(world.directory / "archive")},
         )

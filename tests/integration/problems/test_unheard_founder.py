@@ -1,4 +1,4 @@
-"""A cluster that a majority has founded relays, but acknowledges nothing until the last founder is heard."""
+"""A cluster that a majority or a single node has founded relays, but acknowledges nothing at first."""
 
 import json
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -9,7 +9,14 @@ import pytest
 from tests.support.cluster import KingbusCluster
 from tests.support.managed_drills import own_servers
 from tests.support.problem_drills import Operator, drills
-from tests.support.scenes.founders import acknowledging_replicas, commit, founders, served, waiting_source
+from tests.support.scenes.founders import (
+    acknowledging_replicas,
+    commit,
+    founders,
+    served,
+    source_section,
+    waiting_source,
+)
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.world import World
@@ -73,6 +80,41 @@ def test_an_operators_command_releases_the_commits(world: World, command: str) -
     operator.follows(f"kingbus {command}")
     waiting.result(120)
     operator.sees_no_more("founder-unheard")
+
+
+def test_a_lone_founder_acknowledges_after_a_command_until_it_loses_its_volume(world: World) -> None:
+    source = waiting_source(world)
+    cluster = founders(world, source, count=1)
+    [node] = cluster.nodes
+    node.configure(apply_changes=True, initial_cluster_quorum=None)
+    operator = Operator(node)
+    cluster.start()
+    waiting = ThreadPoolExecutor(1).submit(commit, source, "first order")
+    operator.was_told(operator.sees("commits-wait"), "kingbus source set --semi-sync")
+
+    # Neither a restart, a changed file nor a further member says that the cluster is new.
+    node.stop()
+    cluster.start()
+    node.configure(source=source_section(world, source) | {"server-id": 77})
+    node.write_config()
+    wait_for(lambda: node.receiver_status()["syncer_id"] == 77, what="the changed file", seconds=60)
+    cluster.add_member("n2")
+    operator.was_told(operator.sees("founder-unheard"), "kingbus source set --semi-sync")
+    assert "kingbus source set --semi-sync" in node.command("status").stdout
+    assert not waiting.done() and not acknowledging_replicas(source)
+
+    operator.follows("kingbus source set --semi-sync")
+    waiting.result(120)
+    operator.sees_no_more("founder-unheard")
+    cluster.stop()
+    cluster.start()
+    commit(source, "second order")
+
+    cluster.stop()
+    node.data_dir.rename(node.directory / "volume")
+    node.start()
+    operator.sees("founder-unheard")
+    assert not node.receiver_status()["semi_sync"]
 
 
 def test_the_third_founder_does_not_undo_the_emergency_exit(world: World) -> None:

@@ -147,6 +147,7 @@ def test_with_semi_sync_a_new_address_waits_until_blue_is_read_only(world):
     blue = world.server(release(MYSQL_80), "blue", server_id=1, extra=spelling.source_settings)
     cluster = start_relay(world, blue, **{"semi-sync": True})
     [node], green = cluster.nodes, start_green(world, blue)
+    node.ask("PATCH", "/binlog/syncer/config", {"semi_sync": True})
     wait_acknowledging(cluster, spelling, blue)
     spelling.switch_on(blue)
     workload.small_transactions(blue, 3)

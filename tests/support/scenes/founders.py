@@ -1,4 +1,4 @@
-"""Three founders whose configuration files name a semi-sync MariaDB and a listener."""
+"""Founders whose configuration files name a semi-sync MariaDB and a listener."""
 
 from pathlib import Path
 
@@ -32,16 +32,25 @@ def acknowledging_replicas(source: MySQLServer) -> int:
     return int(source.record("SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_master_clients'")["Value"])
 
 
-def founders(world: World, source: MySQLServer) -> KingbusCluster:
-    """Prepare the nodes with keys that 0.6.0 knows, and start none."""
-    pulled = {
+def source_section(world: World, source: MySQLServer) -> dict[str, object]:
+    return {
         "addr": f"{source.host}:{source.port}",
         "user": REPLICATION_USER,
         "password-file": _write_password(world.directory / "source-password", REPLICATION_PASSWORD),
         "semi-sync": True,
     }
-    settings = {"segment-size": "1MB", "heartbeat-interval": "200ms", "source": pulled}
-    cluster = KingbusCluster(world.directory / "cluster", settings=settings)
+
+
+def founders(world: World, source: MySQLServer, count: int = 3) -> KingbusCluster:
+    """Prepare the nodes, of which a majority may found the cluster, and start none."""
+    pulled = source_section(world, source)
+    settings = {
+        "segment-size": "1MB",
+        "heartbeat-interval": "200ms",
+        "source": pulled,
+        "initial-cluster-quorum": "majority",
+    }
+    cluster = KingbusCluster(world.directory / "cluster", count=count, settings=settings)
     world.started.append(cluster)
     file = _write_password(world.directory / "listener-password", LISTENER_PASSWORD)
     for node in cluster:

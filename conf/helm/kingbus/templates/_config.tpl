@@ -34,7 +34,6 @@ encrypt: {key-file: /run/secrets/kingbus/archive-key}
 {{- define "kingbus.settings" -}}
 data-dir: /var/lib/kingbus
 metrics-addr: 0.0.0.0:2728
-initial-cluster-quorum: all
 apply-changes: true
 cluster-key-file: /run/secrets/keys/cluster-key
 auth: {accounts: true, token-file: /run/secrets/keys/admin-token}
