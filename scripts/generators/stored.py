@@ -464,7 +464,7 @@ def leave_out_copy(site: Site) -> None:
     refusal = site.node.command(*failover.split()).stderr
     advice = re.search(r"source give-up [\w:,-]+", refusal)
     assert advice, refusal
-    site.run(advice[0])
+    site.run(f"{advice[0]} --yes")
     site.run(failover)
     site.source = new
     workload.small_transactions(new, 5)

@@ -7,12 +7,13 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from kingbus.cli.binlog.commands import add_rows, is_on_terminal
+from kingbus.cli.binlog.commands import add_rows
 from kingbus.cli.binlog.event_rows import format_decoded_rows
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.gtid_features import require_gtids
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
+from kingbus.cli.common.outcomes import ask
 from kingbus.cli.common.output import format_table_cell, print_stdout
 from kingbus.gtid_texts import join_arguments
 from kingbus.texts import escape_and_truncate, format_shell_arguments, quote_shell_word
@@ -40,14 +41,15 @@ def give_up(
         ),
     ],
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what these transactions changed.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask.")] = False,
     channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFileOption = None,
 ) -> None:
     """Continue with a source that lacks these transactions of the relay and will never get them.
 
-    The command first shows what the transactions changed, and asks for confirmation on a terminal. Replicas need not be
-    rebuilt.
+    The command first shows what the transactions changed, and asks. Without a terminal, it needs --yes. Replicas need
+    not be rebuilt.
     """
     gtids = join_arguments(gtid_set)
     searched = _rewrite_gtids_for_binlog_search(gtids)
@@ -57,10 +59,7 @@ def give_up(
         if dry_run:
             print_stdout("nothing was given up (--dry-run only shows the transactions)")
             return
-        if is_on_terminal():
-            typer.confirm(
-                "Give these transactions up, and continue with a source that lacks them?", abort=True, err=True
-            )
+        ask("Give these transactions up, and continue with a source that lacks them?", yes=yes)
         api.put_binlog_syncer_give_up({"gtid_set": gtids}, channel=channel)
     # Print the advice about `gtid_strict_mode` only for MariaDB. A `..` range identifies MariaDB, because it never
     # occurs in a MySQL GTID set.

@@ -195,6 +195,7 @@ class Operator:
     def _run(self, words: tuple[str, ...]) -> bool:
         estate = self._estate
         strays = estate.replica.entries() - estate.source.entries() - self.excused
+        words += ("--yes",) if words[1] == "give-up" else ()
         done = estate.kingbus(*words)
         if done.returncode and "first: kingbus source stop" in done.stderr:
             estate.kingbus("source", "stop")

@@ -147,6 +147,7 @@ class Operator:
         return True
 
     def _run(self, words: Command) -> tuple[int, str]:
+        words += ("--yes",) if "give-up" in words else ()
         done = next(self._nodes).command(*words, seconds=120)
         self._last_read = said = done.stdout + done.stderr
         self.note(f"$ kingbus {shlex.join(words)}\n{said}")

@@ -515,7 +515,7 @@ def leave_out(site: Site) -> str:
         with contextlib.suppress(RefusedError):  # It asks for the next command.
             trial.do(*words)
         try:
-            trial.do("source", "give-up", old.gtid_executed())
+            trial.do("source", "give-up", "--yes", old.gtid_executed())
             with _expect_advice_to_upgrade():
                 trial.do(*words, f"--leave-out={new.gtid_executed()}")
         except RefusedError:

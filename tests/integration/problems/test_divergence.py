@@ -154,7 +154,7 @@ def test_transaction_missing_on_promoted_server_is_reported_and_can_be_discarded
     takeover.old.execute("CREATE USER stray@localhost")
     assert_equal([takeover.replica], takeover.old)
     takeover.happen()
-    takeover.operator.follows(way(takeover.operator.sees("stray"), "kingbus source give-up"))
+    takeover.operator.follows(way(takeover.operator.sees("stray"), "kingbus source give-up") + " --yes")
     takeover.ends_well()
 
 

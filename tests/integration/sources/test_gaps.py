@@ -88,7 +88,7 @@ def test_transaction_only_on_the_old_source_is_reported_and_can_be_discarded(
     refusal = node.command(*failover).stderr
     named = re.search(r"kingbus source give-up (\S*\d)", refusal)
     assert named is not None, refusal
-    done = node.command("source", "give-up", named[1])
+    done = node.command("source", "give-up", "--yes", named[1])
     assert done.returncode == 0, done.stderr
     assert "mysql.beats" in done.stdout and "4711" in done.stdout, done.stdout
     if advice := re.search(r"`(STOP SLAVE.*)`", done.stdout):

@@ -256,7 +256,7 @@ def test_out_of_order_mariadb_sequence_numbers_are_served_as_by_the_source(world
     refused = node.command(*failover)
     assert refused.returncode == 1 and "give-up 0-2-" in refused.stderr, refused.stderr
     local = refused.stderr.rpartition("give-up ")[2].strip().rstrip(")")
-    for words in (("source", "give-up", local), failover):
+    for words in (("source", "give-up", "--yes", local), failover):
         answer = node.command(*words)
         assert answer.returncode == 0, answer.stderr
     for _ in range(10):

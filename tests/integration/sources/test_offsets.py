@@ -179,7 +179,7 @@ def test_status_keeps_the_gtids_that_were_given_up(world):
     failover = "source", "failover", "--to", address(green)
     stray = offset.subtract(GtidSet.parse(green.gtid_executed()))
     assert f"give-up {stray}" in scene.node.command(*failover).stderr
-    scene.command("source", "give-up", str(stray))
+    scene.command("source", "give-up", "--yes", str(stray))
     scene.command(*failover, "--wait", "50s")
     insert(green, 4)
     scene.wait_relayed(green)

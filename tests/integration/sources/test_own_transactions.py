@@ -468,7 +468,7 @@ def test_copy_that_is_left_out_serves_each_row_once(world: World, modern: Instal
     words = ["source", "failover", "--to", address(new)]
     lacked = old.gtid_executed()
     assert f"give-up {lacked}" in node.command(*words).stderr
-    assert node.command("source", "give-up", lacked).returncode == 0
+    assert node.command("source", "give-up", "--yes", lacked).returncode == 0
     attach(early, node)
     wait_same_rows(old, early)
     refused = node.command(*words).stderr
@@ -526,7 +526,7 @@ def test_backup_and_replica_from_before_a_copy_still_need_the_old_rows_after_a_r
     wait_received(node, old)
     words = ["source", "failover", "--to", address(new), "--leave-out", new.gtid_executed()]
     assert f"give-up {old.gtid_executed()}" in node.command(*words).stderr
-    assert node.command("source", "give-up", old.gtid_executed()).returncode == 0
+    assert node.command("source", "give-up", "--yes", old.gtid_executed()).returncode == 0
     assert node.command(*words).returncode == 0
     new.execute("INSERT INTO shop.late VALUES (1)")
     new.execute("FLUSH BINARY LOGS")
@@ -565,7 +565,7 @@ def test_replica_that_lags_gets_nothing_given_up_if_an_earlier_change_is_left_ou
     wait_received(node, blue)
     words = ["source", "failover", "--to", address(green), "--leave-out", errant]
     (lacked,) = re.findall(r"give-up ([\w:-]+)", node.command(*words).stderr)
-    assert node.command("source", "give-up", lacked).returncode == 0
+    assert node.command("source", "give-up", "--yes", lacked).returncode == 0
     done = node.command(*words)
     assert done.returncode == 0, done
     workload.small_transactions(green, 3)

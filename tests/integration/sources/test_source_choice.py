@@ -93,7 +93,7 @@ def test_errant_or_unreplicated_transactions_block_failover_until_accepted(world
         assert way in said and way not in accepted, done.stderr
         accepted.append(way)
         if way == "give-up":
-            assert "CREATE USER" in node.command("source", way, said[said.index(way) + 1]).stdout
+            assert "CREATE USER" in node.command("source", way, "--yes", said[said.index(way) + 1]).stdout
         else:
             words += [way, said[said.index(way) + 1]]
     assert accepted == ["give-up", "--accept-errant"]

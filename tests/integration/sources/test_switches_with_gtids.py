@@ -147,7 +147,7 @@ def test_a_copy_with_rows_that_the_relay_lacks_is_left_out_only_after_the_old_se
     words = ["source", "failover", "--to", address(new), "--leave-out", new.gtid_executed()]
     assert "yet to receive" in node.command(*words).stderr
     assert f"give-up {had}" in node.command(*words, "--accept-loss").stderr
-    node.command("source", "give-up", had).check_returncode()
+    node.command("source", "give-up", "--yes", had).check_returncode()
     refused = node.command(*words, "--accept-loss")
     assert refused.returncode == 1 and "more rows of shop.t" in refused.stderr
 
@@ -155,7 +155,7 @@ def test_a_copy_with_rows_that_the_relay_lacks_is_left_out_only_after_the_old_se
     wait_received(node, old)
     assert "give-up" in node.command(*words).stderr
     rest = GtidSet.parse(old.gtid_executed()).subtract(GtidSet.parse(had))
-    node.command("source", "give-up", str(rest)).check_returncode()
+    node.command("source", "give-up", "--yes", str(rest)).check_returncode()
     node.command(*words).check_returncode()
 
 

@@ -4,7 +4,6 @@ from functools import partial
 from typing import Any
 
 import pytest
-import typer
 
 from kingbus.admin.api.client import AdminClient
 from kingbus.cli.main import run_cli_command
@@ -40,7 +39,7 @@ def test_give_up_command_prints_the_row_changes_of_the_discarded_transactions(
     given_up: list[Any], capsys: Captured
 ) -> None:
     stray = str(gtids("a:8-9"))
-    assert run_cli_command(["source", "give-up", stray]) == 0
+    assert run_cli_command(["source", "give-up", stray, "--yes"]) == 0
     lines = capsys.readouterr().out.splitlines()
     assert f"{gtids('a:8')}  insert  shop.orders  rows: 8" in lines[0]
     assert lines[1].startswith("    insert shop.orders")
@@ -62,14 +61,10 @@ def test_give_up_dry_run_limits_its_output_and_changes_nothing(
     assert "nothing was given up" in last and not given_up
 
 
-def test_give_up_asks_for_confirmation_on_a_terminal_and_refuses_an_invalid_gtid_set(
-    given_up: list[Any], monkeypatch: pytest.MonkeyPatch
+def test_give_up_needs_yes_without_a_terminal_and_refuses_an_invalid_gtid_set(
+    given_up: list[Any], capsys: Captured
 ) -> None:
-    def decline(*_: object, **__: object) -> None:
-        raise typer.Abort
-
-    monkeypatch.setattr(give_up, "is_on_terminal", lambda: True)
-    monkeypatch.setattr(typer, "confirm", decline)
-    assert run_cli_command(["source", "give-up", str(gtids("a:9"))]) != 0
+    assert run_cli_command(["source", "give-up", str(gtids("a:9"))]) == 1
+    assert "add --yes" in capsys.readouterr().err
     assert [run_cli_command(["source", "give-up", text]) for text in ("", "yesterday")] == [2, 2]
     assert not given_up
