@@ -157,18 +157,22 @@ class _Rules:
             return self._step(found, f"wait a few seconds: {why}", Effect.WAITS)
         back = f"bring the source {self._address} back"
         is_protected = source.get("semi_sync") or self._failover["is_guarded"]
-        if is_protected and (source.get("known_loss") or obstacle is FailoverObstacleKind.SAFETY_UNKNOWN):
+        if is_protected and self._may_lack_commits():
             return self._step(found, f"{back}: it may have confirmed commits that the relay lacks. {_SEE_MANUAL}")
         if self._guards_act and obstacle is not FailoverObstacleKind.COOL_DOWN:
             return self._step(found, f"{back}: no guard can replace it yet. {_SEE_MANUAL}")
         return found
+
+    def _may_lack_commits(self) -> bool:
+        doubt = self._source.get("known_loss") or self._source.get("safety_doubt")
+        return bool(doubt) or self._obstacle_kind is FailoverObstacleKind.SAFETY_UNKNOWN
 
     def _replace_hung_source(self, found: Finding) -> Finding:
         source, mend = self._source, f"mend the disk of {self._address}"
         if self._guards_act and (chosen := self._failover["candidate"]):
             wait = f"wait: a guard promotes {chosen} unless the disk returns. {_IF_STUCK}"
             return self._step(found, wait, Effect.WAITS)
-        if source.get("known_loss") or self._obstacle_kind is FailoverObstacleKind.SAFETY_UNKNOWN:
+        if self._may_lack_commits():
             return self._step(found, f"{mend}: it may have confirmed commits that the relay lacks. {_SEE_MANUAL}")
         if not (candidate := best_candidate(source)):
             return found

@@ -77,9 +77,8 @@ class LeaderSourceStatusReporter:
         found.known_loss = self.commit_loss_reason()
         if found.mysql_addr:
             found.failover = readiness
-            if found.semi_sync and found.keeps_promotions and not found.known_loss:
-                found.safety_doubt = self.guards.doubt_safety(is_stored=found.safety_is_stored)
-                found.has_guard_lost_sight = bool(found.safety_doubt) and self.guards.has_guard_lost_sight()
+            found.safety_doubt = "" if found.known_loss else self.doubt_promised_commits()
+            found.has_guard_lost_sight = bool(found.safety_doubt) and self.guards.has_guard_lost_sight()
             found.failover.has_source_restarted = self._has_restarted(status.address)
             if state.choice and is_maintenance_in_effect(state.choice, self.clock()):
                 found.failover.maintenance_until = time_text(state.choice.maintenance_until)
@@ -119,6 +118,12 @@ class LeaderSourceStatusReporter:
         if config is None or choice is None or not config.semi_sync:
             return "the relay ran without semi-sync"
         return self.guards.doubt_safety(is_stored=choice.is_safe)
+
+    def doubt_promised_commits(self) -> str:
+        """Do as `doubt_commits`, but do not hold it against a relay that it has no semi-sync."""
+        config = self.relay.state.source_config
+        is_promised = config is not None and config.semi_sync and self.receiver.records.can_record_promotions
+        return self.doubt_commits() if is_promised else self.commit_loss_reason()
 
     def commit_loss_reason(self) -> str:
         state = self.relay.state

@@ -42,7 +42,7 @@ from kingbus.admin.failover.promotion_evidence import PromotionObservations
 from kingbus.admin.failover.promotions import PromotionOperations
 from kingbus.admin.failover.reach import SourceReachabilityMonitor
 from kingbus.admin.failover.reviews import ReviewOperations
-from kingbus.admin.failover.source_switch import SourceFailover
+from kingbus.admin.failover.source_switch import SourceFailover, copy_with_addresses
 from kingbus.admin.failover.stored_source import BACK_TO_PASSWORD_HINT, NO_PASSWORD_TEXT, StoredSourceSettings
 from kingbus.admin.failover.suspects import PossibleRowLossOperations
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
@@ -273,6 +273,7 @@ class SourceOperations:
                 await self.stored.verify_and_store_password(password)
                 return ""
             await self.test_source_login_and_settings(config, password)
+            await self._refuse_to_abandon_commits(config, password)
             await self.propose_source_config(config, password)
         return ""
 
@@ -281,6 +282,7 @@ class SourceOperations:
         "/binlog/syncer/config",
         role=AdminApiRole.OPERATE,
         summary="Store a source without starting",
+        error_statuses=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=_ADDRESS_FIELDS,
     )
     async def store(self, request: schema.StartSource) -> str:
@@ -297,6 +299,7 @@ class SourceOperations:
         summary="Change the saved source settings without starting replication",
         description="Omitted settings keep their values. While replication from the source "
         "is running, only `semi_sync` can be changed.",
+        error_statuses=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=_ADDRESS_FIELDS,
     )
     async def change_stored(self, request: schema.ChangeStoredSource) -> str:
@@ -336,6 +339,15 @@ class SourceOperations:
                 hint=semi_sync_off_command(self._receiver.status().address),
             )
 
+    async def _refuse_to_abandon_commits(self, config: SourceConfig, password: str) -> None:
+        """Keep new settings from replacing a lost source at which semi-sync is known to have failed."""
+        stored, choice = self._channel_log.state.source_config, self._channel_log.state.choice
+        if stored is not None and stored.semi_sync and choice is not None and choice.unsafe:
+            request = schema.Failover.model_construct(to=self._receiver.records.choice(config).address)
+            before = copy_with_addresses(config, list(stored.addresses))
+            before.semi_sync = True
+            await self._failover.refuse_to_abandon_commits(before, password, request, choice.unsafe)
+
     async def _store_source_settings_if_stopped(
         self, requested: Callable[[SourceConfig | None], schema.StartSource], *, sets_semi_sync: bool
     ) -> str:
@@ -347,6 +359,7 @@ class SourceOperations:
                     hint="replication is running; stop it first: kingbus source stop",
                 )
             config, password = self._build_changed_config(requested, sets_semi_sync=sets_semi_sync)
+            await self._refuse_to_abandon_commits(config, password)
             await self.propose_source_config(config, password)
         size = await self._receiver.candidates.query_max_binlog_size(config, password)
         return warn_if_reserve_size_too_small(self._node.cluster, self._relays.state.members, size or 0)
@@ -377,6 +390,7 @@ class SourceOperations:
             config, password = self._build_changed_config(
                 lambda before: apply_change_source_sql(before, request), sets_semi_sync=False
             )
+            await self._refuse_to_abandon_commits(config, password)
             await self.propose_source_config(config, password)
         return ""
 
@@ -431,6 +445,11 @@ class SourceOperations:
         """Fail over with these settings, and return the address and notes. The caller holds the lock."""
         if (notes := await self._failover.lift_reader_stops(request)) and self._receiver.status().status == "running":
             return request.to or "", notes
+        if not (request.accept_loss or request.promotion):
+            # A promotion has decided on that before it changed a server.
+            await self._failover.refuse_to_abandon_commits(
+                config, password, request, self.status.doubt_promised_commits()
+            )
         if config.mode == FILE_POSITION_MODE:
             return await self._places.fail_over(config, password, request)
         if request.at:

@@ -34,7 +34,7 @@ from kingbus.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
 from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.errors import SourceBusyError, SourceUnreachableError
 from kingbus.servers.group import WRITES_OUTSIDE_GROUP_REASON, candidate_source_addresses
-from kingbus.servers.server_info import SourceInfo, is_current_source
+from kingbus.servers.server_info import FILE_POSITION_MODE, SourceInfo, is_current_source
 from kingbus.source.choice.candidates import COMPARE_SECONDS_MAX, login_timeout_seconds
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.columns import name_tables_with_differences
@@ -48,6 +48,7 @@ from kingbus.source.choice.inputs import OldSourceReport, RelaySourceState, Sour
 from kingbus.source.choice.inquiry import ServerExamination, SourceLoginParameters
 from kingbus.source.choice.records import ConcurrentSourceChoiceUpdateError, derive_source_choice
 from kingbus.source.choice.rules.case import CandidateSourceServer
+from kingbus.source.choice.rules.loss import abandons_commits
 from kingbus.source.choice.rules.remedies import list_consents
 from kingbus.source.choice.unshared import find_gtids_to_waive
 from kingbus.source.monitor.group_role import configured_group_role, list_members_with_role
@@ -58,7 +59,13 @@ from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.hosting import judge_source_hosting
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF, PROMOTION_SOURCE_SWITCHED
 from kingbus.state.reader_stops import accept_other_columns, add_reader_stops, describe_reader_stops
-from kingbus.texts import escape_and_truncate, format_instance_seed_command, format_promotion_command, quote_shell_word
+from kingbus.texts import (
+    escape_and_truncate,
+    format_instance_seed_command,
+    format_promotion_command,
+    quote_shell_word,
+    quote_shell_words,
+)
 
 _log = get_logger("admin")
 
@@ -253,6 +260,34 @@ class SourceFailover:
                 f"them with `{format_instance_seed_command(can_clone=can_clone)} --from {quote_shell_word(address)}`"
             )
         return address, notes + await self.wait_for_first_event(address, answer_at)
+
+    async def refuse_to_abandon_commits(
+        self, stored: SourceConfig, password: str, request: schema.Failover, doubt: str
+    ) -> None:
+        """Raise SourceRefusedError if the source is lost, and `doubt` says why it may have commits of its own."""
+        old = self._receiver.records.choice(stored).address
+        addresses = candidate_source_addresses(stored, self._relay.state.source)
+        address = request.to or next_failover_address(addresses, old)
+        if not doubt or address in {"", old}:
+            return
+        login = SourceLoginParameters(config=stored, address=address, password=Secret(password), is_trusted=True)
+        if (await self._query_old_source(self.build_old_login(login, old))).info is not None:
+            return
+        context = SourceDecisionContext(is_failover=True, has_lost_place=stored.mode == FILE_POSITION_MODE)
+        examined = await self.examine_candidate(login, context)
+        known, report = examined.relay_source_state, examined.report
+        if report.info is None:
+            raise SourceRefusedError(examined.source_decision.text, hint=examined.source_decision.hint)
+        if not abandons_commits(CandidateSourceServer(known, report, report.info, context)):
+            return
+        given = {"--at": request.at, "--accept-errant": request.accept_errant, "--leave-out": request.leave_out}
+        words = ["--to", address, *(word for option in given.items() if option[1] for word in option), "--accept-loss"]
+        words += ["--accept-unproven"] if request.accept_unproven else []
+        raise SourceRefusedError(
+            f"the old source {old} does not answer, and may have confirmed commits that the relay lacks: {doubt}",
+            hint="Bring it or its disk back, so that the relay can fetch them. To go on without them: "
+            f"kingbus source failover {quote_shell_words(words)}",
+        )
 
     async def _find_other_columns(self, login: SourceLoginParameters, context: SourceDecisionContext) -> list[str]:
         """Return the tables that `--accept-unproven` accepts: those which a refusal would name, and no others."""

@@ -5,6 +5,7 @@ including the first.
 from collections.abc import Iterator
 from typing import Final
 
+from kingbus.errors import UnacceptedRiskError
 from kingbus.procedures.promotion.observations import (
     PromotionObservations,
     can_skip_fencing_old_source,
@@ -18,7 +19,7 @@ from kingbus.procedures.promotion.observations import (
     semi_sync_settings_for_candidate,
 )
 from kingbus.procedures.shared import rights
-from kingbus.procedures.shared.observations import OldSourceReachability, PromotionError, UnknownSafetyError
+from kingbus.procedures.shared.observations import OldSourceReachability, PromotionError
 from kingbus.procedures.shared.read_only import has_started_read_only
 from kingbus.servers.privileges import SEE_REPLICATION
 from kingbus.source.choice.fitness import (
@@ -32,10 +33,7 @@ from kingbus.state.instances import DatabaseInstance
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_SOURCE_SWITCHED
 from kingbus.texts import quote_shell_word
 
-_LOST_COMMITS_HINT: Final = (
-    "bring the old source or its disk back, so that the relay can fetch the missing commits; or add --accept-loss to "
-    "promote without them"
-)
+_FETCH_COMMITS: Final = "bring the old source or its disk back, so that the relay can fetch the missing commits"
 _UNREACHABLE_SOURCE_HINT: Final = (
     "make the login work there, or kill it (kill -9, or power off; an orderly shutdown would "
     "confirm commits that wait for semi-sync); --accept-loss leaves it as it is"
@@ -89,7 +87,7 @@ def check(observed: PromotionObservations) -> None:
         raise PromotionError(
             f"the old source {relay.old_source_address} is lost, and may have confirmed commits that the relay "
             "lacks: " + relay.known_loss,
-            hint=_LOST_COMMITS_HINT,
+            hint=f"{_FETCH_COMMITS}; or add --accept-loss to promote without them",
         )
     _reject_unfenceable_upstreams(observed)
 
@@ -110,17 +108,12 @@ def _reject_provider_source(observed: PromotionObservations) -> None:
 
 
 def require_known_safety(observed: PromotionObservations) -> None:
-    """Raise an error if the old source is lost, and its commits may or may not have been safe.
-
-    That is UnknownSafetyError, which the operator only confirms, if the guards merely started too late to know.
-    """
+    """Refuse to begin if the old source is lost, and its commits may or may not have been safe."""
     relay = observed.relay
     if not relay.safety_doubt or observed.old.state is not None or relay.is_changed or observed.accepts_data_loss:
         return
     text = f"it is unknown whether the relay has all commits that {relay.source} has confirmed: {relay.safety_doubt}"
-    if relay.has_guard_lost_sight:
-        raise PromotionError(text, hint=_LOST_COMMITS_HINT)
-    raise UnknownSafetyError(text)
+    raise UnacceptedRiskError(text, option="--accept-loss", instead=_FETCH_COMMITS)
 
 
 def _must_old_source_stay_read_only(observed: PromotionObservations) -> bool:

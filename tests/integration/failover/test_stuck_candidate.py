@@ -5,7 +5,6 @@ Guards and promotions run in the test's process, so that a line of their output 
 
 import os
 import signal
-import subprocess
 import sys
 import threading
 import time
@@ -215,7 +214,7 @@ def test_blocked_applier_shows_its_lag_and_the_session(world, find):
     server.close()
 
 
-def test_promotion_by_hand_warns_and_asks_if_safety_is_unknown(world):
+def test_promotion_by_hand_is_refused_if_safety_is_unknown(world):
     estate = Estate(world, servers.mariadb(), nodes=1)
     new, node = estate.replicas[0], estate.cluster.leader()
     estate.check()
@@ -224,15 +223,9 @@ def test_promotion_by_hand_warns_and_asks_if_safety_is_unknown(world):
     estate.source.kill9()
     node.launch()
     node.wait_ready()
-    keyboard, terminal = os.openpty()
-    with os.fdopen(keyboard, "wb", buffering=0) as keys, os.fdopen(terminal) as stdin:
-        keys.write(b"n\n")
-        command, environment = [sys.executable, "-m", "kingbus", *estate.words(new)], os.environ | estate.environment()
-        asked = subprocess.run(
-            command, stdin=stdin, env=environment, capture_output=True, text=True, check=False, timeout=60
-        )
-    assert asked.returncode == 1 and "Promote anyway?" in asked.stderr, asked
+    for refused in (estate.promote(new), node.command("source", "failover", "--to", f"{new.host}:{new.port}")):
+        assert refused.returncode == 1 and "semi-sync may have been off" in refused.stderr, refused
+        assert "--accept-loss" in refused.stderr
     assert node.receiver_status()["promotion"] is None
-    done = estate.promote(new)
-    assert done.returncode == 0 and "warning: it is unknown" in done.stderr, done
+    assert (done := estate.promote(new, "--accept-loss")).returncode == 0, done
     assert estate.write(new)

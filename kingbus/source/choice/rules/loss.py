@@ -1,6 +1,6 @@
 """Checks whether a switch would lose transactions that only the old source or another replica has."""
 
-from kingbus.source.choice.rules.case import CandidateSourceServer, SourceRuleExplanation
+from kingbus.source.choice.rules.case import CandidateSourceServer, SourceRuleExplanation, looks_like_primary
 from kingbus.source.choice.rules.remedies import advise_failover, list_consents
 from kingbus.state.choice import REASON_SERVER_PROMOTED, select_gtids_written_by
 from kingbus.texts import format_promotion_command, quote_shell_word
@@ -60,3 +60,14 @@ def check_other_candidate_is_ahead(case: CandidateSourceServer) -> SourceRuleExp
                 "those transactions: " + advise_failover(case, list_consents(case.known, case.context, loss=True)),
             )
     return None
+
+
+def abandons_commits(case: CandidateSourceServer) -> bool:
+    """Return whether a switch to this server gives up what a lost source has confirmed and the relay lacks.
+
+    Without semi-sync nobody was promised those commits, so that counts only while a refusal could still save them.
+    """
+    if case.is_equivalent_to_source:
+        return False
+    has_taken_over = looks_like_primary(case.info, is_attached=case.report.replicates_from_relay)
+    return case.known.config.semi_sync or not (has_taken_over or case.is_site_managed or case.known.is_at_takeover_gap)

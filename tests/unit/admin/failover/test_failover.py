@@ -8,6 +8,7 @@ import pytest
 import trio.testing
 
 from kingbus.admin.api import schema
+from kingbus.admin.api.errors import SourceRefusedError
 from kingbus.admin.failover.source_switch import SourceFailover
 from kingbus.binlog.gtid import GtidSet
 from kingbus.node.errors import ProposalLeadershipLostError
@@ -542,3 +543,42 @@ async def test_new_source_password_is_verified_against_the_current_source(pair: 
     await pair.n1.receiver.records.store_source_choice(SourceChoice(address=SECOND, server_uuid=B))
     await browser.data("PUT", "/binlog/syncer/password", {"mysql_password": "another"})
     assert pair.n1.receiver.checked[-1] == (SECOND, "another")
+
+
+@pytest.mark.parametrize(
+    ("has_semi_sync", "old", "is_promoted", "is_refused"),
+    [
+        (True, None, False, True),
+        (True, None, True, True),
+        (True, "1-5", False, False),
+        (False, None, False, True),
+        (False, None, True, False),
+    ],
+)
+async def test_a_lost_source_with_commits_of_its_own_is_left_only_on_request(
+    pair: Pair, *, has_semi_sync: bool, old: str | None, is_promoted: bool, is_refused: bool
+) -> None:
+    browser = await started(pair)
+    estate(pair, old=old, read_only=not is_promoted)
+    stored(pair).semi_sync = has_semi_sync
+    pair.shared.state.choice = SourceChoice(number=1, address=FIRST, server_uuid=A, unsafe="it timed out")
+    if is_refused:
+        status, message = await refusal(browser)
+        assert (status, "it timed out" in message, f"--to {SECOND} --accept-loss" in message) == (502, True, True)
+    await browser.data("PUT", FAILOVER, {"to": SECOND, "accept_loss": is_refused})
+    assert stored(pair).addresses[0] == SECOND
+
+
+async def test_new_settings_do_not_leave_a_lost_source_at_which_semi_sync_has_failed(pair: Pair) -> None:
+    browser = await started(pair)
+    estate(pair, old=None)
+    await browser.data("PUT", "/binlog/syncer/stop")
+    stored(pair).semi_sync = True
+    pair.shared.state.choice = SourceChoice(number=1, address=FIRST, server_uuid=A, unsafe="it timed out")
+    for method, path in (("PUT", "start"), ("PUT", "config"), ("PATCH", "config")):
+        status, message = await browser.refused(method, f"/binlog/syncer/{path}", {"mysql_addr": SECOND})
+        assert (status, "it timed out" in message) == (502, True)
+    with pytest.raises(SourceRefusedError, match="it timed out"):
+        await pair.n1.operations.channel("").source.change(schema.ChangeSource(host=SECOND.partition(":")[0]))
+    await browser.data("PATCH", "/binlog/syncer/config", {"mysql_user": "other"})
+    await browser.data("PUT", FAILOVER, {"to": SECOND, "accept_loss": True})
