@@ -188,12 +188,12 @@ DRILLS = (
     _drill("rolling-restart", "rolling-restart", 30),
     _drill("undo", "undo", 60, _HISTORY, fetches=_TOOLKIT),
     _drill("verify", "verify", 60),
-    _drill("upgrade-features", "upgrade --only features", 180, _HISTORY),
+    _drill("upgrade-features", "upgrade --only features", 60, _HISTORY),
     _drill("upgrade-positions", "upgrade --only positions", 60, _HISTORY),
     _drill("upgrade-connectors", "upgrade --only connectors", 60, _HISTORY, *_JAVA),
     _drill("upgrade-files", "upgrade --only files", 60, _HISTORY),
     *(
-        _drill(f"upgrade-guarded-{flavor}", f"upgrade --only guarded --flavor {flavor}", 120, _HISTORY, _NETWORKS)
+        _drill(f"upgrade-guarded-{flavor}", f"upgrade --only guarded --flavor {flavor}", 60, _HISTORY, _NETWORKS)
         for flavor in ("mariadb", "mysql")
     ),
     *(

@@ -140,14 +140,11 @@ class Answers:
         made = self._ask_all(_MAKING)
         self._ask_routes()
         self._ask_all(_LOOKING)
-        if "token create" in made:
-            self._ask(f"token revoke {made['token create']['id']}")
-        if "recover begin" in made:
-            node.ask("DELETE", "/recoveries", {"name": made["recover begin"]["name"]})
+        self._ask(f"token revoke {made['token create']['id']}")
+        node.ask("DELETE", "/recoveries", {"name": made["recover begin"]["name"]})
         node.request("DELETE", "/channels", {"name": "spare"})
-        if "source failover" in self._commands:
-            with self._site.switched_by_hand():
-                self._ask("source failover --to {standby}", repeats=True)
+        with self._site.switched_by_hand():
+            self._ask("source failover --to {standby}", repeats=True)
         self._ask_all(_ENDING)
         self._change_members()
         # Its bodies are those of whatever was requested lately.

@@ -1,40 +1,36 @@
 """Upgrade a cluster of each released main, member by member, under writes.
 
     scripts/drill upgrade                                      from every release
-    scripts/drill upgrade a126137a 53524b8a                    from these commits
+    scripts/drill upgrade 0418f72cb                            from this commit
     scripts/drill upgrade --only features --only positions     without the part that needs root
-    scripts/drill upgrade a711cab7 --only guarded --flavor mariadb
+    scripts/drill upgrade --only guarded --flavor mariadb
 
 pip installs the release from this repository's history, so a shallow clone is not enough.
 
-features: The source uses semi-sync. Every newer feature is tried under an old leader, under an upgraded one, and
-afterwards. While versions are mixed, it must work on all members, or be refused with nothing changed. From 0.8.0 on, a
-member also goes back to the release before the last one is upgraded. Then the keys of the routes' and the `--json`
+features: The source uses semi-sync. Every feature must work under an old leader, under an upgraded one, and afterwards.
+A member also goes back to the release before the last one is upgraded. Then the keys of the routes' and the `--json`
 answers are compared with the release's, and HEAD is installed over the release. In the end no confirmed commit may be
 lost, the replicas must equal the source, and all members must have the same state and files.
 
 positions: The release relays a source without GTIDs to three connectors, which store a file and a position. One keeps
 running, and loses its node at each upgrade. Two stop before the upgrade. One of them resumes after it, and the other
-after the source has then changed to a former replica. Each must have the source's rows, once and in order. While
-versions are mixed with a release before 0.8.0, that change and `accept-gap PLACE` must be refused with nothing changed.
+after the source has then changed to a former replica. Each must have the source's rows, once and in order.
 
-connectors (from 0.8.0 on; needs Java): Debezium and python-mysql-replication take snapshots through the release, once
+connectors (needs Java): Debezium and python-mysql-replication take snapshots through the release, once
 with GTIDs and once without. Then the primary changes. Of each kind, one connector stops before that, one after it, and
 one never. All go on with their own offsets after the upgrade, after a restart of all members and connectors, and after
 a further change of primary. Each time, the changes that they have delivered must add up to the primary's tables.
 
-files (from 0.7.0 on): The release takes its source and listeners from files. Two members are upgraded, with `users` and
-`apply-changes`. Under a leader of each version, password files change and a listed node joins. A change that needs
-every member must wait, with a warning that says why, and count once the last member is upgraded.
+files: The release takes its source, listeners and users from files, with `apply-changes`. Two members are upgraded.
+Under a leader of each version, and after the last upgrade, keys and password files change, and a listed node joins.
 
-guarded (from 0.3.0 on): The site of `scripts/drill guard` runs the release's nodes, guards and `haproxy.cfg`, with the
-privileges that its manual grants. They are replaced in that order. No step may pause writes through HAProxy for more
-than 5 s, or cause a failover. Between the steps the source is killed, and the guards must replace and rejoin it with no
-confirmed commit lost. Then `events` and `status` are read with the old and the new command, at a member of each
-version. Before `haproxy.cfg`, the drill follows the changelog's steps, with their SQL, and the doctor's statements.
-From 0.4.0 on, the recorded roles, `--no-promote`, a wiped server's mark and maintenance must last. From 0.5.0 on, so
-must a suspect mark, priorities and approvals: no guard may log in at an unapproved address, and the suspect server must
-be passed over until it is verified, and then be promoted for its priority.
+guarded: The site of `scripts/drill guard` runs the release's nodes, guards and `haproxy.cfg`, with the privileges that
+its manual grants. They are replaced in that order. No step may pause writes through HAProxy for more than 5 s, or cause
+a failover. Between the steps the source is killed, and the guards must replace and rejoin it with no confirmed commit
+lost. Then `events` and `status` are read with the old and the new command, at a member of each version. Before
+`haproxy.cfg`, the drill runs the doctor's statements. The recorded roles, `--no-promote`, marks, maintenance,
+priorities and approvals must last: no guard may log in at an unapproved address, and the suspect server must be passed
+over until it is verified, and then be promoted for its priority.
 
 `scripts/drill site` upgrades a site that was built from a folder, in the course of its year.
 """
@@ -58,20 +54,13 @@ from tests.drills.upgrade.features import FEATURES
 from tests.drills.upgrade.files import FileUpgrade
 from tests.drills.upgrade.guarded import GuardedUpgrade
 from tests.drills.upgrade.positions import PositionUpgrade
-from tests.drills.upgrade.releases import RELEASES, has_guard, is_0_7_or_later, is_0_8_or_later
+from tests.drills.upgrade.releases import RELEASES
 from tests.drills.upgrade.rolling import Upgrade
 from tests.support import processes
 from tests.support.installations import MYSQL_84
 from tests.support.world import World
 
-_PARTS: dict[str, Callable[[str], bool]] = {
-    "features": lambda _: True,
-    "positions": lambda _: True,
-    "connectors": is_0_8_or_later,
-    "files": is_0_7_or_later,
-    "guarded": has_guard,
-}
-"""Each part, and whether it can run from a commit."""
+_PARTS = ("features", "positions", "connectors", "files", "guarded")
 _say = functools.partial(print, flush=True)
 
 
@@ -133,9 +122,7 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     )
     given = parser.parse_args(words)
     asked = given.only or _PARTS
-    commits = {part: [*filter(fits, given.commits)] if part in asked else [] for part, fits in _PARTS.items()}
-    if not any(commits.values()):
-        parser.error(f"--only {', '.join(asked)} needs a later release; see --help")
+    commits = {part: given.commits if part in asked else [] for part in _PARTS}
     if commits["connectors"]:
         environment.fetch(MYSQL_84)
         try:

@@ -1,6 +1,6 @@
-"""Each feature that a released main lacks, tried and judged by data.
+"""The features that must work throughout an upgrade, tried and judged by data.
 
-A feature returns what it has seen, or raises RefusedError. Add new ones to `FEATURES`.
+A feature returns what it has seen. Add new ones to `FEATURES`.
 """
 
 import contextlib
@@ -21,26 +21,18 @@ from tests.support.channels import NamedChannel
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode
 from tests.support.processes import THIS_TREE
 from tests.support.raw_reader import RawReader
-from tests.support.scenes.member_tls import restart
 from tests.support.servers import ADMIN_USER, MySQLServer
 from tests.support.waiting import wait_for
 
 
-class RefusedError(Exception):
-    """kingbus has said that it does not do this."""
-
-
 def _do(site: Site, *words: str) -> str:
     done = site.run(*words)
-    # With 3, a failover has waited in vain, and the source is the same.
-    assert done.returncode in {0, 1, 3} and "unexpected" not in done.stderr, done
-    if done.returncode:
-        raise RefusedError((done.stderr or done.stdout).strip().splitlines()[-1])
+    assert done.returncode == 0, done
     return done.stdout
 
 
-def _check_payroll_is_left_out(site: Site, user: dict[str, str], file: str) -> str:
-    dumps = site.dumps(user.get("user") or user["name"], user["password"], file)
+def _check_payroll_is_left_out(site: Site, user: dict[str, str]) -> str:
+    dumps = site.dumps(user.get("user") or user["name"], user["password"])
     for node, dump in zip(site.cluster, dumps, strict=True):
         assert SOLD.encode() in dump, f"{node.name} leaves out too much"
         assert PAID.encode() not in dump, f"{node.name} sends what was to be left out"
@@ -54,7 +46,7 @@ def _create_user(site: Site, *options: str) -> dict[str, str]:
 def tables(site: Site, patterns: str = "shop.*") -> str:
     user = _create_user(site, f"--tables={patterns}")
     try:
-        return _check_payroll_is_left_out(site, user, site.asked.get("/binlog/files")[0]["name"])
+        return _check_payroll_is_left_out(site, user)
     finally:
         site.asked.ask("DELETE", "/users", {"name": "cdc"})
 
@@ -77,49 +69,42 @@ def queries_as(site: Site) -> str:
     return "every member passes a SELECT on"
 
 
-def _recovery(site: Site, file: str, *options: str) -> str:
+def _recovery(site: Site, *options: str) -> str:
     begun = json.loads(_do(site, "recover", "begin", *options, "--json"))
     try:
-        return _check_payroll_is_left_out(site, begun, file)
+        return _check_payroll_is_left_out(site, begun)
     finally:
         site.asked.ask("DELETE", "/recoveries", {"name": begun["name"]})
 
 
 def recovery_only(site: Site) -> str:
     end = site.commit("INSERT INTO shop.documents () VALUES ()")
-    file = site.asked.get("/binlog/files")[0]["name"]
-    return _recovery(site, file, f"--after={end}", "--only=shop.*", "--unchecked")
+    return _recovery(site, f"--after={end}", "--only=shop.*", "--unchecked")
 
 
 def recovery_empties(site: Site) -> str:
     end = site.maria.gtid_executed()
     prefix, _, number = end.rpartition("-")
     options = f"--channel={MARIA}", f"--after={end}", f"--without={prefix}-{int(number) - 1}"
-    return _recovery(site, site.channel.files(site.asked)[0]["name"], *options)
+    return _recovery(site, *options)
 
 
 @contextlib.contextmanager
 def _expect_event(site: Site, text: str) -> Iterator[None]:
-    """Check that the events tell of the body. A leader of an older release need not."""
+    """Check that the events tell of the body."""
 
     def count() -> int:
         return sum(text in each["text"] for each in site.asked.get("/events?limit=1000"))
 
-    before = None if _is_mixed(site) else count()
+    before = count()
     yield
-    if before is not None:
-        wait_for(lambda: count() > before, what=f"the event `{text}`")
+    wait_for(lambda: count() > before, what=f"the event `{text}`")
 
 
 def undo(site: Site, login: str = "") -> str:
     mistake = site.commit("UPDATE payroll.t SET v = 'wrong'")
-    try:
-        with _expect_event(site, f"({mistake}), which changed"):
-            _do(site, "recover", "undo", mistake, login or f"--target={site.target()}", "--apply")
-    except RefusedError:
-        assert site.source.value("SELECT v FROM payroll.t") == "wrong"
-        site.commit(f"UPDATE payroll.t SET v = '{PAID}'")
-        raise
+    with _expect_event(site, f"({mistake}), which changed"):
+        _do(site, "recover", "undo", mistake, login or f"--target={site.target()}", "--apply")
     assert site.source.value("SELECT v FROM payroll.t") == PAID
     return "the row is back"
 
@@ -135,16 +120,12 @@ def server_check(site: Site) -> str:
 
 
 def primary(site: Site) -> str:
-    def ask() -> list[tuple[int, str]]:
-        servers = site.source, site.standby
-        replies = [site.asked.request("GET", f"/primary/{address(each)}") for each in servers]
-        assert replies[1].status == 503, "writes would go to the standby"
-        is_final = replies[0].status == 200 or "version" in replies[0].message
-        return [(each.status, each.message) for each in replies] if is_final else []
+    def is_routed() -> bool:
+        source, standby = (site.asked.request("GET", f"/primary/{address(e)}") for e in (site.source, site.standby))
+        assert standby.status == 503, "writes would go to the standby"
+        return source.status == 200
 
-    (status, message), _ = wait_for(ask, what="an answer for the source")
-    if status != 200:
-        raise RefusedError(message)
+    wait_for(is_routed, what="an answer for the source")
     return "200 for the source, 503 for the standby"
 
 
@@ -166,37 +147,25 @@ def semi_sync(site: Site) -> str:
 
     with _expect_event(site, "an operator switched semi-sync off"):
         switch("off")
-    before = site.settings()
-    try:
-        switch("on")
-    except RefusedError as error:
-        assert site.settings() == before, "a refused switch has changed something"
-        site.source.execute("SET GLOBAL rpl_semi_sync_source_enabled = ON")
-        assert _is_mixed(site), "it is refused after the upgrade"
-        return f"off; on is refused: {error}"
+    switch("on")
     return "off and on, and commits go on"
 
 
 def guard(site: Site, *options: str) -> str:
-    """In a mixed cluster it must say that it would not act; nothing is killed here."""
+    """It must say whom it would promote; nothing is killed here."""
     log = site.directory / "guard.log"
     log.write_text("")
     words = ["source", "guard", f"--as={ADMIN_USER}", f"--candidate={address(site.standby)}", *options]
     process = processes.start_kingbus(words, log=log, environment=site.environment())
-    # Just after the last upgrade, the leader may have yet to record its source.
-    signs = ("would promote", "too old", "later version") if _is_mixed(site) else ("would promote",)
 
     def conclusions() -> list[str]:
-        return [line for line in log.read_text().splitlines() if any(map(line.count, signs))]
+        return [line for line in log.read_text().splitlines() if "would promote" in line]
 
     try:
-        line = wait_for(conclusions, what="the guard's word", seconds=60, explain=log.read_text)[0]
+        return wait_for(conclusions, what="the guard's word", seconds=60, explain=log.read_text)[0]
     finally:
         process.send_signal(signal.SIGTERM)
         process.wait(60)
-    if "would promote" not in line:
-        raise RefusedError(line)
-    return line
 
 
 def guard_with_hook(site: Site) -> str:
@@ -205,70 +174,34 @@ def guard_with_hook(site: Site) -> str:
 
 def maintenance(site: Site) -> str:
     _do(site, "source", "maintenance", "on")
-    assert site.has_maintenance or not _is_mixed(site), "an older leader would promote all the same"
     return _do(site, "source", "maintenance", "off").strip()
 
 
 def switchover(site: Site) -> str:
     """Under writes, which then pause, so that the new source is quiet."""
     old, new = site.source, site.standby
-    _do(site, "source", "failover", f"--to={address(new)}", f"--promote={ADMIN_USER}", "--wait=45s")
+
+    def is_at_end() -> bool:
+        return {node.listener_status()["last_file_position"] for node in site.cluster} == {new.binlog_position()[1]}
+
+    _do(site, "source", "failover", f"--to={address(new)}", f"--as={ADMIN_USER}", "--wait=45s")
     site.source, site.standby = new, old
     try:
         assert old.value("SELECT @@read_only") and not new.value("SELECT @@read_only")
-        return f"{_record(site)}; {_quiet_end(site)}; {_rejoin(site)}"
+        record = site.cluster.leader().receiver_status()["promotion"]
+        assert record["state"] == "done", record
+        wait_for(is_at_end, what="all members to be at the quiet source's end")
+        _do(site, "source", "rejoin", address(old), f"--as={ADMIN_USER}")
+        return "it is recorded, all members are at the quiet source's end, and the former source has rejoined"
     finally:
         site.application.server = new
         site.application.wait_for_more()
 
 
-def _is_mixed(site: Site) -> bool:
-    return len({member["version"] for member in site.asked.get("/members")}) > 1
-
-
-def _record(site: Site) -> str:
-    record = site.cluster.leader().receiver_status().get("promotion")
-    assert record["state"] == "done" if record else _is_mixed(site), record
-    return "recorded" if record else "not recorded"
-
-
-def _quiet_end(site: Site) -> str:
-    """The leader learns of the end with a heartbeat. An older member would stop at its entry."""
-
-    def is_at_end() -> bool:
-        ends = {node.listener_status()["last_file_position"] for node in site.cluster}
-        return ends == {site.source.binlog_position()[1]}
-
-    if not _is_mixed(site):
-        wait_for(is_at_end, what="all members to be at the quiet source's end")
-        return "all members are at the quiet source's end"
-    heard = set()
-
-    def has_heard_more() -> bool:
-        heard.add(site.cluster.leader().receiver_status().get("received_until", "not reported"))
-        return len(heard - {None}) > 2 or "not reported" in heard
-
-    wait_for(has_heard_more, what="heartbeats of the quiet source", seconds=60)
-    site.wait_equal()
-    return "all members agree at the quiet source"
-
-
-def _rejoin(site: Site) -> str:
-    """It must work under any leader, since guards depend on it."""
-    done = site.run("source", "rejoin", address(site.standby), f"--as={ADMIN_USER}")
-    assert done.returncode == 0, done
-    return "rejoined"
-
-
 def instance_add(site: Site) -> str:
     server = site.replica
     server.stop_replica()
-    try:
-        _do(site, "instance", "add", address(server), f"--as={ADMIN_USER}", "--no-promote")
-    except RefusedError:
-        assert server.replica_status()["Replica_IO_Running"] == "No", "refused, but attached"
-        server.start_replica()
-        raise
+    _do(site, "instance", "add", address(server), f"--as={ADMIN_USER}", "--no-promote")
     _do(site, "instance", "remove", address(server))
     return "attached and recorded"
 
@@ -282,7 +215,6 @@ def priority(site: Site) -> str:
         return {row.get("priority") for row in rows if row["address"] == server}
 
     _do(site, "instance", "set", server, "--priority=70")
-    assert site.has_priorities or not _is_mixed(site), "an older member would drop the priority"
     assert read_priorities() == {70}
     return "every member lists it"
 
@@ -296,16 +228,13 @@ def restart_counts(site: Site) -> str:
     }
 
     def report(**fields: object) -> str:
-        reply = site.asked.request("PUT", "/instances/sighting", server | fields)
-        if reply.status != 200 or not reply.data["is_stored"]:
-            assert "shutdown" in fields or not site.has_priorities, f"the release would take this report: {reply}"
-            raise RefusedError(reply.message if reply.status != 200 else "the report is not stored")
+        reply = site.asked.ask("PUT", "/instances/sighting", server | fields)
+        assert reply["is_stored"], reply
         site.wait_equal()
-        return str(reply.data["suspect"])
+        return str(reply["suspect"])
 
     assert [bool(report(started=each)) for each in (1000, 2000, 3000)] == [False, True, True]
-    if reason := report(started=3000, shutdown="last-orderly", orderly_shutdowns=2):
-        raise RefusedError(f"not counted: {reason}")
+    assert not report(started=3000, shutdown="last-orderly", orderly_shutdowns=2)
     return "the server is not suspect"
 
 
@@ -327,8 +256,8 @@ def first_admin(site: Site) -> str:
     """Restart an upgraded member with the keys, and then again without them."""
     if site.had_first_admin:
         return "it has worked in an earlier round, and a cluster gets only one"
-    node, is_mixed, login = site.asked, _is_mixed(site), ("first", "first-secret")
-    file, waiting = site.directory / "first-admin.password", "auth.first-admin waits until every member"
+    node, login = site.asked, ("first", "first-secret")
+    file = site.directory / "first-admin.password"
     file.touch(mode=0o600)
     file.write_text(login[1])
 
@@ -341,15 +270,11 @@ def first_admin(site: Site) -> str:
         return httpx.get(f"{node.admin_url}/users", auth=login, trust_env=False, timeout=30).status_code == 200
 
     restart_with({"accounts": True, "first-admin": login[0], "first-admin-password-file": str(file)})
-    wait_for(lambda: can_log_in() or (is_mixed and waiting in node.output()), what="the account", every=0.5)
+    wait_for(can_log_in, what="the account", every=0.5)
     restart_with(None)
     wait_for(lambda: all(each.request("GET", "/members").status == 200 for each in site.cluster), what="open access")
     site.wait_equal()
-    listing = [each for each in site.cluster if each.request("GET", "/users").status != 404]  # 0.1.0 has no such route
-    holders = sum(user["name"] == login[0] for each in listing for user in each.get("/users"))
-    if not holders:
-        raise RefusedError(f"{waiting} is upgraded")
-    assert holders == len(site.cluster.nodes)
+    assert all(login[0] in {user["name"] for user in each.get("/users")} for each in site.cluster)
     node.ask("DELETE", "/users", {"name": login[0]})
     site.had_first_admin = True
     return "every member has the account"
@@ -361,27 +286,22 @@ def next_step(site: Site) -> str:
     return "the status of every member has it"
 
 
-def _change_once_upgraded(site: Site, method: str, path: str, body: object, *, is_released: bool = False) -> None:
-    """Send a request whose log entry no older member may get, unless the release has that entry too."""
-    reply = site.asked.request(method, path, body)
-    if reply.status != 200:
-        assert reply.status != 500 and not is_released, reply
-        raise RefusedError(reply.message)
-    assert is_released or not _is_mixed(site), "an older member cannot apply it"
+def _change(site: Site, method: str, path: str, body: object) -> None:
+    site.asked.ask(method, path, body)
     site.wait_equal()
 
 
 def site_revision(site: Site) -> str:
-    before = site.asked.get("/site")["revision"] if site.is_0_7_or_later else 0
+    before = site.asked.get("/site")["revision"]
     body = {"revision": before + 7, "based_on": before, "is_applied": True}
-    _change_once_upgraded(site, "PUT", "/site", body, is_released=site.is_0_7_or_later)
+    _change(site, "PUT", "/site", body)
     assert {node.get("/site")["revision"] for node in site.cluster} == {before + 7}
     return "every member has the revision"
 
 
 def demotion(site: Site) -> str:
     name = site.cluster.followers()[-1].name
-    _change_once_upgraded(site, "POST", "/members/demote", {"name": name}, is_released=site.is_0_7_or_later)
+    _change(site, "POST", "/members/demote", {"name": name})
     for node in site.cluster:
         assert [each["name"] for each in node.get("/members") if each["isLearner"]] == [name]
     wait_for(lambda: site.run("member", "promote", name).returncode == 0, what=f"the vote of {name}")
@@ -391,7 +311,7 @@ def demotion(site: Site) -> str:
 def _store_queries_login(site: Site, login: dict[str, str]) -> list[dict[str, Any]]:
     """Create a user whose queries would log in like this, and return it as each member lists it. Nobody logs in."""
     user = {"name": "cdc", "password": "cdc-secret", "role": "replication", "queries_as": ADMIN_USER}
-    _change_once_upgraded(site, "POST", "/users", user | login, is_released=site.is_0_8_or_later)
+    _change(site, "POST", "/users", user | login)
     try:
         return [next(each for each in node.get("/users") if each["name"] == "cdc") for node in site.cluster]
     finally:
@@ -410,17 +330,6 @@ def login_tokens(site: Site) -> str:
     return "every member lists the user with tokens"
 
 
-@contextlib.contextmanager
-def _expect_advice_to_upgrade() -> Iterator[None]:
-    """Check that a refusal in the body says what to do."""
-    try:
-        yield
-    except RefusedError as refusal:
-        if "upgrade every member" not in str(refusal):
-            raise AssertionError(f"the refusal does not advise the upgrade: {refusal}") from None
-        raise
-
-
 def member_keep(site: Site) -> str:
     cluster, names = site.cluster, [each.name for each in site.cluster]
     node = cluster.newcomer(f"spare{len(cluster.gone)}")
@@ -429,28 +338,19 @@ def member_keep(site: Site) -> str:
     cluster.expect(node, site.asked.get("/members"))
     node.start()
     wait_for(lambda: site.run("member", "promote", node.name).returncode == 0, what=f"the vote of {node.name}")
-    done = site.run("member", "keep", *names)
-    assert done.returncode == 0, done
+    _do(site, "member", "keep", *names)
     cluster.wait_gone(node)
     assert sorted(each["name"] for each in cluster.leader().get("/members")) == names
     return "a fourth voter is removed"
 
 
 def await_stop(site: Site) -> str:
-    _do(site, "cluster", "await-stop", "--timeout=60s")
-    restart(site.asked, THIS_TREE)
-    site.application.wait_for_more()
-    return "an upgraded member gets its turn, and commits go on"
-
-
-def await_stop_at_last_member(site: Site) -> str:
-    """The release's member must not be told that it may stop, since it cannot keep the others from stopping."""
-    node = site.cluster.nodes[-1]
-    with _expect_advice_to_upgrade():
+    for node in (site.asked, site.cluster.nodes[-1]):
         _do(site, "cluster", "await-stop", "--timeout=60s", f"--admin={node.admin_url}")
-    assert not _is_mixed(site), "a member of the release has got a turn"
-    restart(node, THIS_TREE)
-    return "it gets its turn"
+        node.stop()
+        node.start()
+        site.application.wait_for_more()
+    return "the first and the last member get their turns, and commits go on"
 
 
 class _Trial:
@@ -496,9 +396,8 @@ class _Trial:
         for node in self._site.cluster:
 
             def read_rows(node: KingbusNode = node) -> list[str]:
-                files = self.channel.files(node)
                 login = self.channel.ports[node.name], LISTENER_USER, LISTENER_PASSWORD
-                dump = read_dump(*login, files[0]["name"]) if files else b""
+                dump = read_dump(*login) if self.channel.files(node) else b""
                 return [each.decode() for each in re.findall(rb"trial row \d", dump)]
 
             wait_for(lambda: read_rows() == self._rows, what=f"the rows at {node.name}", every=0.5, explain=read_rows)
@@ -512,17 +411,10 @@ def leave_out(site: Site) -> str:
         new.execute("INSERT INTO shop.orders (id, item) SELECT 1, 'trial row 0'")
         trial.write(old, new)
         words = "source", "failover", f"--to={address(new)}"
-        with contextlib.suppress(RefusedError):  # It asks for the next command.
-            trial.do(*words)
-        try:
-            trial.do("source", "give-up", "--yes", old.gtid_executed())
-            with _expect_advice_to_upgrade():
-                trial.do(*words, f"--leave-out={new.gtid_executed()}")
-        except RefusedError:
-            assert trial.channel.receiver_status()["mysql_addr"] == address(old)
-            trial.write(old)
-            raise
-        assert not _is_mixed(site), "an older member would not know the copy"
+        asked = site.run(*words, f"--channel={trial.channel.name}")
+        assert asked.returncode, "the relay has switched to a server that lacks its transactions"
+        trial.do("source", "give-up", old.gtid_executed(), "--yes")
+        trial.do(*words, f"--leave-out={new.gtid_executed()}")
         trial.write(new)
     return "every member sends each row once"
 
@@ -533,12 +425,9 @@ def change_to_gtids(site: Site) -> str:
         trial.pull(server, mode="position")
         raise_gtid_mode([server], "ON")
         trial.do("source", "stop")
-        try:
-            trial.do("source", "set", "--mode=gtid")
-        finally:
-            trial.do("source", "start")
-            trial.write(server)
-        assert not _is_mixed(site), "an older member cannot apply the change"
+        trial.do("source", "set", "--mode=gtid")
+        trial.do("source", "start")
+        trial.write(server)
         trial.write(server)
         wait_for(lambda: not trial.channel.receiver_status()["by_position"], what="the change", seconds=60)
         trial.write(server)
@@ -546,7 +435,6 @@ def change_to_gtids(site: Site) -> str:
 
 
 def reader_ahead(site: Site) -> str:
-    """An upgraded member must refuse it. Only an upgraded cluster may record that."""
     with _Trial(site) as trial:
         server = trial.start_server()
         trial.pull(server)
@@ -587,11 +475,8 @@ FEATURES: dict[str, Callable[[Site], str]] = {
     "user --queries-login": login_tokens,
     "member keep": member_keep,
     "cluster await-stop": await_stop,
-    "cluster await-stop at the last member": await_stop_at_last_member,
     "source failover --leave-out": leave_out,
     "source set --mode gtid": change_to_gtids,
     "a reader that is ahead": reader_ahead,
-    "source failover --promote": switchover,
+    "source failover --as": switchover,
 }
-MIXED_FROM_0_7 = frozenset({member_keep, leave_out, change_to_gtids, reader_ahead})
-"""From an earlier release, these are tried only after the upgrade. Its members may lack what the trial itself needs."""

@@ -22,10 +22,6 @@ from tests.support.waiting import wait_for
 from tests.support.world import World
 
 _USER = "cdc"
-_EARLY_ID, _LATE_ID = 701, 702
-"""The relay's `server-id` in the files, while versions are mixed and afterwards."""
-_WARNING_SECONDS = 240
-"""A change of the files waits for three minutes before the status warns."""
 
 
 class FileUpgrade:
@@ -36,7 +32,9 @@ class FileUpgrade:
         self._say = say
         installed = Installed(commit, world.directory / "installed")
         self._released = installed.version()
-        say(f"{commit} is installed from git, as {self._released}, and takes its source and listeners from files")
+        say(
+            f"{commit} is installed from git, as {self._released}, and takes its source, listeners and users from files"
+        )
         self._passwords = (f"password-{number}" for number in itertools.count(1))
         self._source = source = world.server(installations.modern(), "source", server_id=1)
         workload.make_tables(source)
@@ -47,7 +45,7 @@ class FileUpgrade:
         world.started.append(self._cluster)
         self._source_password, self._user_password = REPLICATION_PASSWORD, next(self._passwords)
         self._source_keys: dict[str, object] = {"addr": address(source), "user": REPLICATION_USER}
-        self._upgraded: list[KingbusNode] = []
+        self._server_ids = itertools.count(701)
         for node in self._cluster:
             self._configure(node)
         self._cluster.start()
@@ -62,21 +60,10 @@ class FileUpgrade:
                 self._upgrade(node)
             for leader in (third, second):
                 self._lead(leader)
-                self._try_listener_password()
-                self._try_reload()
-                self._try_lockout()
-                self._try_joining(may_refuse=True)
-            self._source_keys["server-id"] = _EARLY_ID
-            self._change_source_password(retains_old=True)
-            for leader, reason in ((third, "older version"), (second, f"than {third.name} runs")):
-                self._lead(leader)
-                self._expect_changes_to_wait(reason)
+                self._try_changes()
             self._upgrade(third)
             self._say("all upgraded:")
-            self._expect_waiting_changes_to_count()
-            self._try_later_changes()
-            self._try_listener_password()
-            self._try_joining(may_refuse=False)
+            self._try_changes()
         self._check_data()
 
     def _kingbus(self, *words: str) -> subprocess.CompletedProcess[str]:
@@ -89,14 +76,12 @@ class FileUpgrade:
     # The files.
 
     def _configure(self, node: KingbusNode) -> None:
-        """Write a node's files. The release would not start with the new keys."""
         source = self._source_keys | {"password-file": _write_password(node, "source", self._source_password)}
         server = {"addr": node.listen_address, "user": LISTENER_USER}
         server["password-file"] = _write_password(node, "server", LISTENER_PASSWORD)
         node.configure(source=source, server=server)
-        if node in self._upgraded:
-            file = _write_password(node, _USER, self._user_password)
-            node.configure(apply_changes=True, users=[{"name": _USER, "role": "replication", "password-file": file}])
+        file = _write_password(node, _USER, self._user_password)
+        node.configure(apply_changes=True, users=[{"name": _USER, "role": "replication", "password-file": file}])
         node.write_config()
 
     def _configure_all(self) -> None:
@@ -104,11 +89,9 @@ class FileUpgrade:
             self._configure(node)
 
     def _upgrade(self, node: KingbusNode) -> None:
-        self._upgraded.append(node)
-        self._configure(node)
         version = upgrade_member(self._cluster, node, THIS_TREE, run=self._kingbus, released=self._released)
         self._wait_relayed()
-        self._say(f"{node.name} runs {version}, with `users` and `apply-changes`")
+        self._say(f"{node.name} runs {version}")
 
     # The source.
 
@@ -142,7 +125,14 @@ class FileUpgrade:
         with self._application.pause:
             self._cluster.wait_equal()
 
-    # What works with members of any version.
+    # The changes.
+
+    def _try_changes(self) -> None:
+        self._try_listener_password()
+        self._try_reload()
+        self._try_lockout()
+        self._try_keys()
+        self._try_joining()
 
     def _try_listener_password(self) -> None:
         node = self._cluster.nodes[0]
@@ -164,31 +154,19 @@ class FileUpgrade:
         self._make_relay_log_in()
         self._say("  works    a changed source.password-file, once the source refuses the stored password")
 
-    def _try_joining(self, *, may_refuse: bool) -> None:
+    def _try_joining(self) -> None:
         """Start a fourth node that only its file lists, and remove it again."""
         cluster, names = self._cluster, [each.name for each in self._cluster]
         node = cluster.newcomer(f"extra{len(cluster.gone)}")
         node.use(THIS_TREE)
         node.configure(initial_cluster=",".join(f"{each.name}={each.peer_url}" for each in cluster))
-        self._upgraded.append(node)
         self._configure(node)
         node.launch()
-
-        def is_refused() -> bool:
-            return may_refuse and "upgrade every member first" in node.output()
 
         def is_listed() -> bool:
             return node.name in {each["name"] for each in cluster.nodes[0].get("/members")}
 
-        wait_for(
-            lambda: is_listed() or is_refused(), what=f"an answer to {node.name}", seconds=120, explain=node.output
-        )
-        if not is_listed():
-            node.stop()
-            cluster.nodes.remove(node)
-            cluster.gone.append(node)
-            self._say("  refused  a listed node is told that every member must be upgraded first")
-            return
+        wait_for(is_listed, what=f"the addition of {node.name}", seconds=120, explain=node.output)
         cluster.wait_voter(node.name, seconds=60)
         self._wait_relayed()
         done = self._kingbus("member", "keep", *names)
@@ -196,35 +174,11 @@ class FileUpgrade:
         cluster.wait_gone(node)
         self._say("  works    a listed node joins by itself, and `member keep` removes it")
 
-    # What needs every member.
-
-    def _expect_changes_to_wait(self, reason: str) -> None:
-        """A majority has the user and other source keys, and every member has a new password file."""
-        node = self._cluster.nodes[0]
-        for subject in (f"users.{_USER}", "source", "source.password-file"):
-            find = functools.partial(_find_warning, node, f"{subject}: ", reason)
-            told = wait_for(
-                find, what=f"a warning of {subject}", seconds=_WARNING_SECONDS, every=1, explain=node.status
-            )
-            self._say(f"  waits    {told}")
-        assert all(_USER not in {user["name"] for user in each.get("/users")} for each in self._cluster)
-        assert self._read_server_id() != _EARLY_ID, "an older member has no note of this change"
-        self._wait_relayed()
-
-    def _expect_waiting_changes_to_count(self) -> None:
-        node = self._cluster.nodes[0]
-        _wait_for_login(self._cluster, _USER, self._user_password)
-        self._say("  works    the user of the files logs in at every member")
-        self._make_relay_log_in()
-        self._say("  works    the source's password that has waited")
-        # The files' first statement is only noted, so the status must name the difference.
-        find = functools.partial(_find_warning, node, "source: ", "server-id")
-        self._say(f"  told     {wait_for(find, what='the differing key', seconds=60, explain=node.status)}")
-
-    def _try_later_changes(self) -> None:
-        self._source_keys["server-id"], self._user_password = _LATE_ID, next(self._passwords)
+    def _try_keys(self) -> None:
+        wanted = next(self._server_ids)
+        self._source_keys["server-id"], self._user_password = wanted, next(self._passwords)
         self._configure_all()
-        wait_for(lambda: self._read_server_id() == _LATE_ID, what="the id", seconds=60, explain=self._cluster.logs)
+        wait_for(lambda: self._read_server_id() == wanted, what="the id", seconds=60, explain=self._cluster.logs)
         _wait_for_login(self._cluster, _USER, self._user_password)
         self._say("  works    a changed key of the source, and a user's changed password file")
         stored = self._cluster.logs(lines=10_000).count(text := "a changed password was stored in the log")
@@ -267,7 +221,3 @@ def _wait_for_login(nodes: Iterable[KingbusNode], user: str, password: str) -> N
     for node in nodes:
         attempt, what = functools.partial(log_in, node), f"the login of {user} at {node.name}"
         wait_for(attempt, what=what, seconds=60, every=2, tolerate=(pymysql.OperationalError,), explain=node.output)
-
-
-def _find_warning(node: KingbusNode, beginning: str, word: str) -> str:
-    return next((each for each in node.status()["warnings"] if each.startswith(beginning) and word in each), "")

@@ -45,8 +45,7 @@ class GuardedUpgrade:
         try:
             self._site.build()
             rounds.wait_ready(self._site)
-            if self._site.records_instances:
-                self._records = RecordedInstances(self._site)
+            self._records = RecordedInstances(self._site)
             self._upgrade_members()
             self._upgrade_guards()
             self._follow_notes()
@@ -66,9 +65,8 @@ class GuardedUpgrade:
             site.upgrade_member(second)
             lead(site.cluster, second)
         self._kill_source()
-        if site.records_instances:
-            with self._step("an upgraded leader takes over during maintenance"):
-                hand_over_in_maintenance(site, old=leader, new=second)
+        with self._step("an upgraded leader takes over during maintenance"):
+            hand_over_in_maintenance(site, old=leader, new=second)
         with self._step("the last member leads, and is upgraded"):
             lead(site.cluster, leader)
             site.upgrade_member(leader)
@@ -81,37 +79,21 @@ class GuardedUpgrade:
         self._kill_source()
         with self._step("the other guard is upgraded"):
             site.upgrade_guard(GUARDS[1])
-            notes.wait_for_short_timeouts(site)
 
     def _follow_notes(self) -> None:
         site = self._site
-        if self._records is not None:
-            self._report(self._records.find_unconverted_marks())
-            self._say("the roles, --no-promote and the mark of the wiped server are compared")
-            self._records = None
-            site.remove_wiped_server()
-        if site.records_priorities:
-            self._report(find_lost_approval(site))
-            self._say("the suspect mark, the priorities and the approved addresses are compared")
-        if not site.is_0_7_or_later:
-            with self._step("the notes for 0.7.0 are followed"):
-                notes.require_all_founders(site)
-                if site.flavor == "mariadb":
-                    notes.change_logged_password(site)
-                notes.switch_replicas_to_tls(site)
-        with self._step("any earlier notes and the doctor's advice are followed"):
-            if not site.has_setup:
-                notes.drop_locked_copies(site)
-                notes.grant_reserved_connection(site)
-                notes.grant_new_privileges(site)
-            if site.records_priorities:
-                clear_suspect_mark(site)
+        self._records = None
+        site.remove_wiped_server()
+        self._report(find_lost_approval(site))
+        self._say("the roles, --no-promote, the marks, the priorities and the approved addresses are compared")
+        with self._step("the doctor's advice is followed"):
+            clear_suspect_mark(site)
             self._report(notes.follow_doctor(site))
             notes.log_column_names(site)
         with self._step("haproxy.cfg is replaced"):
             site.upgrade_proxy()
         self._kill_source()
-        if site.records_priorities and site.source() != FAVOURITE:
+        if site.source() != FAVOURITE:
             self._violated(f"{site.source()} was promoted, although {FAVOURITE} has a higher priority")
 
     @contextlib.contextmanager
@@ -144,9 +126,7 @@ class GuardedUpgrade:
         version = leader.status()["version"]
         self._say(f"  the source is killed under a leader of {version}: {outcome}")
         self._failovers += outcome.has_failed_over
-        # A leader of 0.3.0 writes no event for a promotion. The first upgraded leader adds it.
-        if not version.startswith("0.3."):
-            self._report(find_wrong_reports(site, failovers=self._failovers))
+        self._report(find_wrong_reports(site, failovers=self._failovers))
         self._check_records()
 
     def _check_records(self) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Self
 
-from tests.drills.upgrade.releases import Installed, is_0_8_or_later
+from tests.drills.upgrade.releases import Installed
 from tests.drills.upgrade.rolling import upgrade_member
 from tests.drills.upgrade.sites import Application, address, create_application_user, lead
 from tests.support import installations, processes, workload
@@ -90,7 +90,6 @@ class PositionUpgrade:
         self._world, self._say = world, say
         installed = Installed(commit, world.directory / "installed")
         self._released = installed.version()
-        self._has_places = is_0_8_or_later(commit)
         say(f"{commit} is installed from git, as {self._released}, and relays a source without GTIDs")
         self._source, self._standby, self._purged = (
             world.server(installations.modern(), f"db{number}", server_id=number, gtid=False) for number in (1, 2, 3)
@@ -119,17 +118,11 @@ class PositionUpgrade:
             self._stop_at_end(early, late)
             for node, leader in ((first, third), (second, second)):
                 self._upgrade(node, running)
-                if self._has_places:
-                    lead(self._cluster, leader)
-                else:
-                    self._expect_refusals(leader)
+                lead(self._cluster, leader)
                 self._write_in_new_file(running)
-            if self._has_places:
-                self._accept_gap()
+            self._accept_gap()
             self._upgrade(third, running)
             self._compare("after the upgrade", running, early.start())
-            if not self._has_places:
-                self._accept_gap()
             self._change_source()
             self._write_in_new_file(running)
             self._compare("after the change of source", running, early, self._wake_after_change(late))
@@ -222,37 +215,9 @@ class PositionUpgrade:
 
         wait_for(is_purged, what="the purge", seconds=60, every=0.5)
 
-    def _accept_gap_words(self) -> tuple[str, ...]:
-        return "source", "accept-gap", "{}:{}".format(*self._purged.binlog_position()), f"--channel={_PURGED}"
-
-    def _failover_words(self) -> tuple[str, ...]:
-        return "source", "failover", f"--to={address(self._standby)}", "--wait=45s"
-
-    def _expect_refusals(self, leader: KingbusNode) -> None:
-        """Try the commands whose log entries an older member cannot apply."""
-        lead(self._cluster, leader)
-        self._say(f"under a leader of {leader.status()['version']}:")
-        for words in (self._failover_words(), self._accept_gap_words()):
-            name, before = " ".join(words[:2]), self._read_settings()
-            done = self._kingbus(*words)
-            # With 3, a failover has waited in vain for a leader that can compare candidates.
-            assert done.returncode in {1, 3} and "unexpected" not in done.stderr, f"{name} is not refused: {done}"
-            self._say(f"  refused  {name}: {done.stderr.strip().splitlines()[-1]}")
-            if (after := self._read_settings()) != before:
-                self._violated(f"{name} was refused, but changed {before} to {after}")
-        with self._application.pause:
-            _wait_relayed(self._cluster, self._source)
-            self._cluster.wait_equal()
-
-    def _read_settings(self) -> list[Any]:
-        """Return what a refused command must leave as it is."""
-        pulling, stopped = self._cluster.leader().receiver_status(), self._channel.receiver_status()
-        found = [each.get(key) for each in (pulling, stopped) for key in ("mysql_addr", "mysql_addrs", "epoch")]
-        return [*found, stopped["status"], [self._channel.files(node) for node in self._cluster]]
-
     def _accept_gap(self) -> None:
-        for words in (self._accept_gap_words(), ("source", "start", f"--channel={_PURGED}")):
-            done = self._kingbus(*words)
+        for words in (("accept-gap", "{}:{}".format(*self._purged.binlog_position())), ("start",)):
+            done = self._kingbus("source", *words, f"--channel={_PURGED}")
             assert done.returncode == 0, done.stdout + done.stderr
         workload.small_transactions(self._purged, 1)
         _wait_relayed(self._cluster, self._purged, _PURGED)
@@ -266,7 +231,7 @@ class PositionUpgrade:
             wait_for(lambda: _read_orders(new) == _read_orders(old), what="the standby", explain=new.replica_status)
             new.stop_replica()
             new.execute("RESET REPLICA ALL")
-            done = self._kingbus(*self._failover_words())
+            done = self._kingbus("source", "failover", f"--to={address(new)}", "--wait=45s")
             assert done.returncode == 0, done.stdout + done.stderr
             self._application.server = new
         self._say(f"  works    source failover: {' '.join(done.stdout.split())}")

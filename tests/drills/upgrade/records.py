@@ -9,8 +9,7 @@ from tests.drills.upgrade.sites import address, is_in_maintenance, lead
 from tests.support.cluster import KingbusNode
 from tests.support.waiting import wait_for
 
-_LASTING_KEYS = ("identity", "may_promote", "is_wiped", "held")
-_NEWER_KEYS = ("suspect", "priority", "is_approved")
+_LASTING_KEYS = ("identity", "may_promote", "is_wiped", "held", "suspect", "priority", "is_approved")
 _SESSIONS = "SELECT COUNT(*) FROM information_schema.processlist WHERE user = %s"
 
 
@@ -20,39 +19,30 @@ class RecordedInstances:
     def __init__(self, site: ReleasedSite) -> None:
         self._site = site
         self._released = _read_instances(site.cluster.leader())
-        self._keys = _LASTING_KEYS + (_NEWER_KEYS if site.records_priorities else ())
         assert not self._released[address(site.never_promoted)]["may_promote"]
-        assert site.unapproved is None or not self._released[address(site.unapproved)]["is_approved"]
+        assert not self._released[address(site.unapproved)]["is_approved"]
 
     def find_changes(self) -> Iterator[str]:
         """Yield a sentence for each value that a member now lists wrongly, or that has had no effect."""
         site = self._site
         if site.source() == FAVOURITE or not site.never_promoted.value("SELECT @@read_only"):
             yield "a server that is suspect, or was added with --no-promote, has been promoted"
-        if site.unapproved is not None:
-            wait_for(lambda: site.never_promoted.value(_SESSIONS, OPERATOR), what="a guard at an approved address")
-            if site.unapproved.value(_SESSIONS, OPERATOR):
-                yield f"a guard has logged in at {address(site.unapproved)}, which nobody has approved"
+        wait_for(lambda: site.never_promoted.value(_SESSIONS, OPERATOR), what="a guard at an approved address")
+        if site.unapproved.value(_SESSIONS, OPERATOR):
+            yield f"a guard has logged in at {address(site.unapproved)}, which nobody has approved"
         source = address(site.servers[site.source()])
         for node in site.cluster:
             listed = _read_instances(node)
             for server, released in self._released.items():
-                wanted = {key: released[key] for key in self._keys}
+                wanted = {key: released[key] for key in _LASTING_KEYS}
                 wanted["role"] = "source" if server == source else "replica"
                 found = {key: listed.get(server, {}).get(key) for key in wanted}
                 if found != wanted:
                     yield f"{node.name} lists {server} with {found} instead of {wanted}"
 
-    def find_unconverted_marks(self) -> Iterator[str]:
-        """Yield a sentence for each wiped server that the upgraded cluster does not suspect."""
-        for server, entry in _read_instances(self._site.cluster.leader()).items():
-            if entry["is_wiped"] and not entry["suspect"]:
-                yield f"{server} was wiped, and is not suspect after the upgrade"
-
 
 def find_lost_approval(site: ReleasedSite) -> Iterator[str]:
     """Record the address that the release has approved in advance, and remove it and the unapproved one."""
-    assert site.unapproved is not None
     site.record_without_approval(site.approved_in_advance)
     if not site.entry(site.approved_in_advance)["is_approved"]:
         yield f"the approval of {site.approved_in_advance} is lost"

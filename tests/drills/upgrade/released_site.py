@@ -11,14 +11,7 @@ from typing import Any
 import httpx
 
 from tests.drills.guard.sites import GUARDS, NODES, OPERATOR, SERVERS, Site
-from tests.drills.upgrade.releases import (
-    Installed,
-    has_setup,
-    is_0_7_or_later,
-    records_instances,
-    records_priorities,
-    released_file,
-)
+from tests.drills.upgrade.releases import Installed, released_file
 from tests.drills.upgrade.rolling import wait_for_check
 from tests.drills.upgrade.sites import address
 from tests.support import processes
@@ -32,51 +25,38 @@ from tests.support.waiting import wait_for
 FAVOURITE = SERVERS[-1]
 """The server that a guard would promote if the release had not marked it."""
 _NO_ADMINISTRATOR = {"name": "olga", "password": "olga-secret", "role": "operate"}
-LOCKOUT_RISK = "lockout-risk"
 
 
 class ReleasedSite(Site):
     """A site that the release has built. Whatever is restarted later runs this tree.
 
-    If the release records instances, the guards take their candidates from that record. The record then also has a
-    fourth server, which the release's guards have marked as wiped. Under 0.4.0, FAVOURITE is added with `--no-promote`.
-
-    From 0.5.0 on, FAVOURITE is suspect and has a high priority. A fifth server has `--no-promote` and the highest
-    priority. A sixth is not approved, and was made without the relay's account.
+    The guards take their candidates from the record of instances. FAVOURITE is suspect and has a high priority. A
+    fourth server is marked as wiped. A fifth has `--no-promote` and the highest priority. A sixth is not approved,
+    and was made without the relay's account.
     """
 
+    _CANDIDATES = ()
     _ROUTED_WRITERS = 1
     _WRITE_EVERY = 0.25
 
     def __init__(self, commit: str, flavor: str, directory: Path) -> None:
         super().__init__(flavor, directory / "site")
-        self.records_instances = records_instances(commit)
-        self.records_priorities = records_priorities(commit)
-        self.has_setup = has_setup(commit)
-        self.is_0_7_or_later = is_0_7_or_later(commit)
-        self.operator_password = ADMIN_PASSWORD
         self.wiped: MySQLServer | None = None
-        self.unapproved: MySQLServer | None = None
+        self.unapproved: MySQLServer
         self.never_promoted: MySQLServer
         self.further_replicas: list[MySQLServer] = []
         """The running replicas that HAProxy does not know."""
         self.expected_problems: set[tuple[str, str]] = set()
         """The code and subject of each problem that a mark must cause."""
-        self.expected_codes = set() if self.records_priorities else {LOCKOUT_RISK}
-        """The problems that the upgrade notes announce, until the operator has followed them."""
         self._commit = commit
         self._installed = Installed(commit, directory / "installed")
         self._program = self._installed.program
-        if self.records_instances:
-            self._CANDIDATES = ()
 
     def build(self) -> None:
         super().build()
-        if self.records_instances:
-            self._add_and_wipe_a_server()
-        if self.records_priorities:
-            self._make_favourite_suspect()
-            self._add_unapproved_server()
+        self._add_and_wipe_a_server()
+        self._make_favourite_suspect()
+        self._add_unapproved_server()
         self._add_requests(per_second=4)
         self._program = THIS_TREE
 
@@ -128,14 +108,6 @@ class ReleasedSite(Site):
         self.start_guard(name)
         wait_for(lambda: "would promote" in log.read_text()[known:], what=name, seconds=60, explain=log.read_text)
 
-    def give_guards_password_file(self, text: str) -> None:
-        file = self.directory / "guard.password"
-        file.touch(mode=0o600)
-        file.write_text(text)
-        self._guard_options = ("--target-password-file", str(file))
-        for name in GUARDS:
-            self.upgrade_guard(name)
-
     def upgrade_proxy(self) -> None:
         """Restart HAProxy, because after a reload the old process would keep its sessions."""
         processes.stop(self._proxy)
@@ -150,10 +122,7 @@ class ReleasedSite(Site):
     def _is_expected(self, problem: Mapping[str, str]) -> bool:
         is_about_wiped = self.wiped is not None and self.wiped.host in problem["subject"]
         is_about_mark = (problem["code"], problem["subject"]) in self.expected_problems
-        return is_about_wiped or is_about_mark or problem["code"] in self.expected_codes
-
-    def _environment(self, turn: int = 0) -> dict[str, str]:
-        return super()._environment(turn) | {"KINGBUS_TARGET_PASSWORD": self.operator_password}
+        return is_about_wiped or is_about_mark
 
     def _run_kingbus(self, *words: str) -> subprocess.CompletedProcess[str]:
         if self._program == THIS_TREE:
@@ -166,28 +135,23 @@ class ReleasedSite(Site):
         return released_file(self._commit, "conf/haproxy.cfg")
 
     def _create_operator(self, source: MySQLServer) -> None:
-        earlier = "automatic-failover" if self.records_priorities else "promotion"
-        page = released_file(self._commit, f"docs/operating/{'by-hand' if self.is_0_7_or_later else earlier}.md")
+        page = released_file(self._commit, "docs/operating/by-hand.md")
         grants = re.findall(r"^(GRANT [^;]*) TO guard;", page, re.MULTILINE)
         source.execute("CREATE USER %s IDENTIFIED BY %s", OPERATOR, ADMIN_PASSWORD)
         source.execute(f"{grants[-1] if self.flavor == 'mariadb' else grants[0]} TO {OPERATOR}")
 
     def _make_replicas(self) -> None:
         super()._make_replicas()
-        if not self.records_instances:
-            return
-        favourite = self.never_promoted = self.servers[FAVOURITE]
-        if self.records_priorities:
-            self.never_promoted = self._attach(self._start_empty_server(5, GUARDS[1]))
-            self.further_replicas.append(self.never_promoted)
+        favourite = self.servers[FAVOURITE]
+        self.never_promoted = self._attach(self._start_empty_server(5, GUARDS[1]))
+        self.further_replicas.append(self.never_promoted)
         # The server that must not be promoted comes first, where a guard would prefer it.
         self._add_instance(self.never_promoted, "--no-promote")
         self._add_instance(self.servers[SERVERS[1]])
-        if self.records_priorities:
-            # It comes last, so only its priority speaks for it.
-            self._add_instance(favourite)
-            self.must("instance", "set", address(favourite), "--priority=90")
-            self.must("instance", "set", address(self.never_promoted), "--priority=100")
+        # It comes last, so only its priority speaks for it.
+        self._add_instance(favourite)
+        self.must("instance", "set", address(favourite), "--priority=90")
+        self.must("instance", "set", address(self.never_promoted), "--priority=100")
 
     def _attach(self, server: MySQLServer) -> MySQLServer:
         node = self.cluster.nodes[0]
@@ -217,7 +181,7 @@ class ReleasedSite(Site):
     def _add_instance(self, server: MySQLServer, *options: str) -> None:
         done = self.kingbus("instance", "add", address(server), "--as", OPERATOR, *options)
         assert done.returncode == 0, done.stderr
-        # From 0.6.0 on, the grant of the reserved connection does not replicate, and is advised for each server.
+        # The grant of the reserved connection does not replicate, and is advised for each server.
         for statements in re.findall(r"as an administrator: `([^`]*sql_log_bin = 0[^`]+)`", done.stderr):
             self.administer(server, statements)
 

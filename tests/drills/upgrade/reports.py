@@ -1,6 +1,5 @@
 """Reads `kingbus events` and `kingbus status` with the commands of the release and of this tree."""
 
-import re
 from collections.abc import Iterator
 
 from tests.drills.upgrade.released_site import ReleasedSite
@@ -9,7 +8,6 @@ from tests.support.cluster import KingbusNode
 from tests.support.waiting import wait_for
 
 _ALL_EVENTS = 1000
-_ENDING = re.compile(r"^(\S+  warning )\((over|no longer applies)\) (.*)$", re.MULTILINE)
 
 
 def find_wrong_reports(site: ReleasedSite, *, failovers: int) -> Iterator[str]:
@@ -35,13 +33,8 @@ def _find_wrong_events(site: ReleasedSite, node: KingbusNode, failovers: int) ->
         told = done.stdout.count("a guard promoted")
         if done.returncode or done.stderr or told != failovers:
             yield f"the {which} `events` at {node.name} tells {told} failovers: {done.stderr}"
-    if not _in_old_form(new.stdout).startswith(_in_old_form(old.stdout)):
+    if not new.stdout.startswith(old.stdout):
         yield f"the old and the new `events` differ at {node.name}"
-
-
-def _in_old_form(events: str) -> str:
-    """Write the ends of warnings as 0.5.0 does: `(over)` after the text, and no word for an obsolete warning."""
-    return _ENDING.sub(lambda line: line[1] + line[3] + (" (over)" if line[2] == "over" else ""), events)
 
 
 def _find_wrong_status(site: ReleasedSite, node: KingbusNode) -> Iterator[str]:

@@ -5,7 +5,7 @@ import subprocess
 from collections.abc import Callable, Collection
 
 from tests.drills.upgrade.answers import Answers
-from tests.drills.upgrade.features import FEATURES, MIXED_FROM_0_7, RefusedError
+from tests.drills.upgrade.features import FEATURES
 from tests.drills.upgrade.keys import lost
 from tests.drills.upgrade.releases import Installed
 from tests.drills.upgrade.sites import MARIA, Site, is_in_maintenance, lead
@@ -60,7 +60,7 @@ class Upgrade:
         self._installed = Installed(commit, world.directory / "installed")
         self._released = self._installed.version()
         say(f"{commit} is installed from git, as {self._released}")
-        self._site = Site(world, self._installed.program, commit)
+        self._site = Site(world, self._installed.program)
 
     def run(self) -> None:
         site, installed = self._site, self._installed
@@ -80,11 +80,10 @@ class Upgrade:
             self._try_features(leader=third, when="one member upgraded, the leader not")
             self._upgrade(second, THIS_TREE)
             self._try_features(leader=second, when="the leader upgraded, one member not")
-            if site.is_0_8_or_later:
-                self._go_back(second, leader=first)
-                self._upgrade(second, THIS_TREE)
+            self._go_back(second, leader=first)
+            self._upgrade(second, THIS_TREE)
             self._upgrade(third, THIS_TREE)
-            self._try_features(leader=second, when="all upgraded", may_refuse=False)
+            self._try_features(leader=second, when="all upgraded")
             after = Answers(site, THIS_TREE, site.run, commands, "after")
             after.collect()
             self._compare(before, after)
@@ -98,16 +97,14 @@ class Upgrade:
 
     def _begin_maintenance(self) -> None:
         """Let the release record a maintenance, in the channel where no feature needs a guard."""
-        if self._site.has_maintenance:
-            words = "source", "maintenance", "on", "--for=24h", f"--channel={MARIA}"
-            self._installed.run(*words, environment=self._site.environment()).check_returncode()
+        words = "source", "maintenance", "on", "--for=24h", f"--channel={MARIA}"
+        self._installed.run(*words, environment=self._site.environment()).check_returncode()
 
     def _check_maintenance(self) -> None:
-        if self._site.has_maintenance:
-            if all(is_in_maintenance(node, MARIA) for node in self._site.cluster):
-                self._say("the maintenance that the release has begun is still on")
-            else:
-                self._violated("the upgrade has ended the maintenance")
+        if all(is_in_maintenance(node, MARIA) for node in self._site.cluster):
+            self._say("the maintenance that the release has begun is still on")
+        else:
+            self._violated("the upgrade has ended the maintenance")
 
     def _upgrade(self, node: KingbusNode, program: Program) -> None:
         site = self._site
@@ -127,25 +124,13 @@ class Upgrade:
         site.wait_equal()
         self._say(f"{node.name} has gone back to {node.status()['version']}, and leads")
 
-    def _try_features(self, *, leader: KingbusNode, when: str, may_refuse: bool = True) -> None:
+    def _try_features(self, *, leader: KingbusNode, when: str) -> None:
         site = self._site
         self._say(f"{when}:")
         for name, feature in self._features.items():
-            if may_refuse and feature in MIXED_FROM_0_7 and not site.is_0_7_or_later:
-                self._say(f"  skipped  {name}")
-                continue
             lead(site.cluster, leader)
             site.settle()
-            before = site.settings()
-            try:
-                self._say(f"  works    {name}: {feature(site)}")
-            except RefusedError as refusal:
-                self._say(f"  refused  {name}: {refusal}")
-                site.settle()
-                if (after := site.settings()) != before:
-                    self._violated(f"{name} was refused, but changed {before} to {after}")
-                if not may_refuse:
-                    self._violated(f"{name} is refused after the upgrade")
+            self._say(f"  works    {name}: {feature(site)}")
             site.wait_equal()
 
     def _compare(self, before: Answers, after: Answers) -> None:

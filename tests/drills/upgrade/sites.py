@@ -12,7 +12,6 @@ from typing import Any
 
 import pymysql
 
-from tests.drills.upgrade.releases import is_0_7_or_later, is_0_8_or_later, records_instances, records_priorities
 from tests.support import installations, workload
 from tests.support.channels import NamedChannel
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode, run_kingbus
@@ -83,13 +82,7 @@ class Application(workload.WritingThread):
 class Site:
     """`source` and `standby` change places at each switchover."""
 
-    def __init__(self, world: World, program: Program, commit: str) -> None:
-        self.has_maintenance = records_instances(commit)
-        """Whether the release already knows `kingbus source maintenance`."""
-        self.has_priorities = records_priorities(commit)
-        """Whether it knows `kingbus instance set --priority`."""
-        self.is_0_7_or_later = is_0_7_or_later(commit)
-        self.is_0_8_or_later = is_0_8_or_later(commit)
+    def __init__(self, world: World, program: Program) -> None:
         self.world = world
         self.directory = world.directory
         self.had_first_admin = False
@@ -184,24 +177,10 @@ class Site:
         with self.application.pause:
             self.cluster.wait_equal()
 
-    def settings(self) -> dict[str, Any]:
-        """What a refused command must leave as it is."""
-        leader = self.cluster.leader()
-        receiver = leader.receiver_status()
-        found = {path: leader.request("GET", path).data for path in ("/users", "/recoveries")}
-        found |= {key: receiver.get(key) for key in ("mysql_addr", "mysql_addrs", "semi_sync")}
-        for server in (self.source, self.standby):
-            found[address(server)] = (
-                server.execute("SELECT @@read_only, @@super_read_only, @@rpl_semi_sync_source_enabled"),
-                bool(server.replica_status()),
-                server.execute("SELECT * FROM payroll.t"),
-            )
-        return found
-
-    def dumps(self, user: str, password: str, file: str) -> list[bytes]:
-        """What each member sends a user, from the start of a file on."""
+    def dumps(self, user: str, password: str) -> list[bytes]:
+        """What each member sends a user, from the start of the log on."""
         self.wait_equal()
-        return [read_dump(node.listen_port, user, password, file) for node in self.cluster]
+        return [read_dump(node.listen_port, user, password) for node in self.cluster]
 
 
 def _switch_semi_sync_on(server: MySQLServer) -> None:
@@ -217,12 +196,12 @@ def _fill(server: MySQLServer) -> None:
     server.execute("INSERT INTO shop.orders (id, item) VALUES (1, %s)", SOLD)
 
 
-def read_dump(port: int, user: str, password: str, file: str) -> bytes:
-    """Return what a listener sends a user, from the start of a file on."""
+def read_dump(port: int, user: str, password: str) -> bytes:
+    """Return what a listener sends a user, from the start of the log on."""
     session: Any = pymysql.connect(host="127.0.0.1", port=port, user=user, password=password, read_timeout=60)
     with contextlib.closing(session):
         session.cursor().execute("SET @master_binlog_checksum='CRC32', @mariadb_slave_capability=4")
-        request = struct.pack("<IHI", 4, _NON_BLOCKING, 77) + file.encode()
+        request = struct.pack("<IHI", 4, _NON_BLOCKING, 77)
         session._execute_command(_COM_BINLOG_DUMP, request)
         packets = []
         while not (packet := session._read_packet()).is_eof_packet():
