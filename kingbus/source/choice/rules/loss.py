@@ -70,4 +70,5 @@ def abandons_commits(case: CandidateSourceServer) -> bool:
     if case.is_equivalent_to_source:
         return False
     has_taken_over = looks_like_primary(case.info, is_attached=case.report.replicates_from_relay)
-    return case.known.config.semi_sync or not (has_taken_over or case.is_site_managed or case.known.is_at_takeover_gap)
+    was_promised = case.known.config.semi_sync and case.choice.semi_sync.get("enabled") == "ON"
+    return was_promised or not (has_taken_over or case.is_site_managed or case.known.is_at_takeover_gap)

@@ -545,6 +545,12 @@ async def test_new_source_password_is_verified_against_the_current_source(pair: 
     assert pair.n1.receiver.checked[-1] == (SECOND, "another")
 
 
+def time_out(pair: Pair) -> None:
+    pair.shared.state.choice = SourceChoice(
+        number=1, address=FIRST, server_uuid=A, semi_sync={"enabled": "ON"}, unsafe="it timed out"
+    )
+
+
 @pytest.mark.parametrize(
     ("has_semi_sync", "old", "is_promoted", "is_refused"),
     [
@@ -561,7 +567,7 @@ async def test_a_lost_source_with_commits_of_its_own_is_left_only_on_request(
     browser = await started(pair)
     estate(pair, old=old, read_only=not is_promoted)
     stored(pair).semi_sync = has_semi_sync
-    pair.shared.state.choice = SourceChoice(number=1, address=FIRST, server_uuid=A, unsafe="it timed out")
+    time_out(pair)
     if is_refused:
         status, message = await refusal(browser)
         assert (status, "it timed out" in message, f"--to {SECOND} --accept-loss" in message) == (502, True, True)
@@ -574,7 +580,7 @@ async def test_new_settings_do_not_leave_a_lost_source_at_which_semi_sync_has_fa
     estate(pair, old=None)
     await browser.data("PUT", "/binlog/syncer/stop")
     stored(pair).semi_sync = True
-    pair.shared.state.choice = SourceChoice(number=1, address=FIRST, server_uuid=A, unsafe="it timed out")
+    time_out(pair)
     for method, path in (("PUT", "start"), ("PUT", "config"), ("PATCH", "config")):
         status, message = await browser.refused(method, f"/binlog/syncer/{path}", {"mysql_addr": SECOND})
         assert (status, "it timed out" in message) == (502, True)
