@@ -138,7 +138,8 @@ class HttpEndpoints:
 
     def access_settings(self) -> AccessSettings:
         config, credentials, hosts = self._options.config, self._options.credentials, None
-        if config.auth.allows_anonymous_access and not config.auth.insecure:
+        is_private = config.auth.allows_anonymous_access and not config.auth.insecure
+        if is_private:
             names = (config.admin_url.address.host, *config.admin_tls.names)
             hosts = frozenset({"localhost", *(name.lower() for name in names)})
         return AccessSettings(
@@ -146,5 +147,6 @@ class HttpEndpoints:
             read_only_token=credentials.read_token,
             allowed_host_names=hosts,
             skips_authentication=config.auth.allows_anonymous_access,
+            trusts_only_own_user=is_private,
             get_cluster_auth_settings=self._of_cluster,
         )

@@ -29,7 +29,7 @@ main()
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[KingbusNode]:
-    made = KingbusNode("n1", tmp_path_factory.mktemp("n1"))
+    made = KingbusNode("n1", tmp_path_factory.mktemp("n1"), settings={"auth": {"insecure": True}})
     try:
         made.start()
         yield made

@@ -1,7 +1,7 @@
 """An ASGI layer around the admin API that enforces access rights and request size limits.
 
-Without a token the API listens on loopback only, so the threat there is a browser: requests from pages of other sites,
-and host names that an attacker points to 127.0.0.1. Both are refused.
+Without a token the API listens on loopback only, and serves the node's own user and root. That user's browser remains a
+threat: requests from pages of other sites, and host names that an attacker points to 127.0.0.1. Both are refused.
 
 With a token, every route except the public routes needs the token or an account (`Authorization: Bearer TOKEN`,
 `Bearer NAME:PASSWORD` or Basic). Each route's record names the required role, and a read token may only read.
@@ -73,6 +73,8 @@ CERTIFICATE_FAULT_SCOPE_KEY = "kingbus.certificate_fault"
 """The key in a request's ASGI scope for a function that returns why the client's TLS certificate is no longer valid, or
 an empty string while it is valid.
 """
+OWN_USER_SCOPE_KEY = "kingbus.is_own_user"
+"""The key in a request's ASGI scope for a function that tells whether the client runs as the node's user or as root."""
 AUTH_RECHECK_SCOPE_KEY = "kingbus.recheck"
 """The key in a request's ASGI scope for a function that checks the sender's credentials again during a long reply, and
 raises an AdminError if they are no longer accepted.
@@ -98,6 +100,8 @@ class AccessSettings:
     """Whether the admin API accepts every request without credentials. None means that it does if no token is
     configured.
     """
+    trusts_only_own_user: bool = False
+    """Whether the machine's other users need credentials even so."""
     get_cluster_auth_settings: Callable[[], Awaitable[Authentication]] | None = None
     """A function that returns the cluster-wide authentication settings of the admin API. They apply if this node's own
     configuration requires no credentials.
@@ -261,7 +265,11 @@ class AccessMiddleware:
         caller = ANONYMOUS_CALLER
         if not is_open:
             caller = await self._callers.authenticate_caller(
-                headers, host=_client_host(scope), client=scope.get(TLS_DETAILS_SCOPE_KEY, NO_TLS_CONNECTION), rule=rule
+                headers,
+                host=_client_host(scope),
+                client=scope.get(TLS_DETAILS_SCOPE_KEY, NO_TLS_CONNECTION),
+                rule=rule,
+                is_stranger=self._is_stranger(scope),
             )
         body = await _read_body(receive, headers)
         if body is None:
@@ -321,8 +329,13 @@ class AccessMiddleware:
             headers.get(b"authorization", b""),
             host=_client_host(scope),
             client=scope.get(TLS_DETAILS_SCOPE_KEY, NO_TLS_CONNECTION),
+            is_stranger=self._is_stranger(scope),
         )
         _require_caller_rights(caller, scope, rule, body)
+
+    def _is_stranger(self, scope: AsgiScope) -> bool:
+        """Tell whether another user of the machine asks for more than the metrics port would give it."""
+        return self._access.trusts_only_own_user and scope["path"] != "/metrics" and not scope[OWN_USER_SCOPE_KEY]()
 
     async def _write_audit_line(
         self, *, who: str, scope: AsgiScope, details: str, users: Iterable[str], refusal: str, **how: bool

@@ -8,6 +8,7 @@ import hmac
 import secrets
 from base64 import b64decode
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Final, Protocol
 
 import trio
@@ -29,6 +30,9 @@ from kingbus.security.secrets import Secret
 _NO_ADMINISTRATOR_HINT: Final = (
     "there is no administrator yet: auth.first-admin creates one once every member has started; "
     "or start this node with an auth.token-file, and use that token for: kingbus user create"
+)
+_STRANGER_HINT: Final = (
+    "work as that user, or log in with an account from `kingbus user create`, or start the node with a token file"
 )
 _USER_NAME_CHARACTERS_MAX: Final = 64
 _REPEATED_LOGIN_DELAY_SECONDS: Final = 0.25
@@ -77,7 +81,13 @@ class CallerAuthenticator:
         self._tokens = TokenAuthenticator()
 
     async def authenticate_caller(
-        self, headers: Mapping[bytes, bytes], *, host: str, client: ConnectionTlsProperties, rule: AccessRule | None
+        self,
+        headers: Mapping[bytes, bytes],
+        *,
+        host: str,
+        client: ConnectionTlsProperties,
+        rule: AccessRule | None,
+        is_stranger: bool,
     ) -> AdminApiCaller:
         """Authenticate the sender of an admin API request. For changes and for access to binlog data, first catch up
         with the Raft leader, so that a dropped account is noticed.
@@ -86,7 +96,10 @@ class CallerAuthenticator:
         accounts.
         """
         authorization = headers.get(b"authorization", b"")
-        caller = await self.authenticate_with_local_accounts(authorization, host=host, client=client)
+        authenticate = partial(
+            self.authenticate_with_local_accounts, authorization, host=host, client=client, is_stranger=is_stranger
+        )
+        caller = await authenticate()
         is_for_all = rule is None or not (rule.changes or rule.role >= AdminApiRole.REPLICATION)
         if not caller.user_name or is_for_all:
             return caller
@@ -99,16 +112,16 @@ class CallerAuthenticator:
             # lag.
             if rule is None or rule.changes or isinstance(error, NodeLaggingError):
                 raise
-        return await self.authenticate_with_local_accounts(authorization, host=host, client=client)
+        return await authenticate()
 
     async def authenticate_with_local_accounts(
-        self, authorization: bytes, *, host: str, client: ConnectionTlsProperties
+        self, authorization: bytes, *, host: str, client: ConnectionTlsProperties, is_stranger: bool
     ) -> AdminApiCaller:
         """Authenticate the sender of a request with the accounts that this node currently knows, without first catching
         up with the leader.
 
         If no authentication is required, anonymous callers may do everything, but a caller who logs in to an account is
-        limited to that account's role.
+        limited to that account's role. A stranger, who is another user of the machine, always needs credentials.
         """
         scheme, _, given = authorization.partition(b" ")
         scheme, given = scheme.lower(), given.strip()
@@ -131,6 +144,10 @@ class CallerAuthenticator:
             await trio.sleep(self._failed.record_success_get_delay(host))
             return caller
         if is_open and not is_account:
+            if is_stranger:
+                raise UnauthorizedError(
+                    "without a login, this node answers only the user who runs it, and root", hint=_STRANGER_HINT
+                )
             return CALLER_WITHOUT_AUTH
         if is_account:
             await self._delay_refused_account(host, name, password)

@@ -9,7 +9,7 @@ import json
 import time
 from collections.abc import Callable
 from email.utils import formatdate
-from functools import partial
+from functools import cache, partial
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
@@ -18,6 +18,7 @@ import trio
 
 from kingbus.admin.http.access import (
     CERTIFICATE_FAULT_SCOPE_KEY,
+    OWN_USER_SCOPE_KEY,
     TLS_DETAILS_SCOPE_KEY,
     AsgiApp,
     AsgiMessage,
@@ -26,6 +27,7 @@ from kingbus.admin.http.access import (
 from kingbus.admin.http.tls import SecureStream, connection_tls_details
 from kingbus.log import get_logger
 from kingbus.net.connection_limits import ConnectionSlot, close_write_side_and_drain
+from kingbus.net.socket_owner import is_from_own_user
 from kingbus.security.revocations import RevokedClientCertificates
 
 _log = get_logger("http")
@@ -77,6 +79,7 @@ class HttpConnection:
         self._client = _host_and_port(stream.socket.getpeername())
         self._server = _host_and_port(stream.socket.getsockname())
         self._secured = connection_tls_details(secure)
+        self._is_own_user = cache(partial(is_from_own_user, stream.socket))
         self._revoked = revoked
         self._is_head = False
         self._unsent = b""
@@ -297,6 +300,7 @@ class HttpConnection:
             "server": self._server,
             "extensions": {},
             GIVE_WAY_SCOPE_KEY: self._slot.mark_idle,
+            OWN_USER_SCOPE_KEY: self._is_own_user,
             TLS_DETAILS_SCOPE_KEY: self._secured,
             CERTIFICATE_FAULT_SCOPE_KEY: self._client_certificate_error,
         }
