@@ -4,9 +4,9 @@
 #   kubectl -n kingbus create secret generic guard --from-file=password=guard.password
 #   kubectl -n kingbus patch statefulset kingbus --patch-file conf/kubernetes-guard.yaml
 #
-# Unless the nodes' admin API needs credentials, whoever reaches it can make a guard log in
-# at any address. So that only your servers get the password, add --from-file=ca.pem to the secret,
-# and set KINGBUS_TARGET_TLS_CA to /run/secrets/guard/ca.pem; see docs/operating/security.md.
+# Whoever has the admin token can make a guard log in at any address. So that only your servers get
+# the password, add --from-file=ca.pem to the secret, and set
+# KINGBUS_TARGET_TLS_CA to /run/secrets/guard/ca.pem; see docs/operating/security.md.
 #
 # A guard saves the transactions that it rewinds, and what it must remember over a restart, in the
 # directory `guard` of its pod's data volume. Keep those transactions: a client may have had them
@@ -32,6 +32,7 @@ spec:
           env:
             # A rewind keeps its rows in temporary files.
             - {name: TMPDIR, value: /tmp}
+            - {name: KINGBUS_TOKEN_FILE, value: /run/secrets/admin/token}
           # As for the node, there is no CPU limit.
           resources:
             requests: {cpu: 250m, memory: 256Mi}
@@ -46,8 +47,11 @@ spec:
             - {name: data, subPath: guard, mountPath: /var/lib/kingbus}
             - {name: data, subPath: tmp/guard, mountPath: /tmp}
             - {name: guard-password, mountPath: /run/secrets/guard, readOnly: true}
+            - {name: guard-token, mountPath: /run/secrets/admin, readOnly: true}
       volumes:
         # Releases up to 0.8.0 had this emptyDir, which makes `kubectl drain` refuse.
         - {name: guard-files, $patch: delete}
         - name: guard-password
           secret: {secretName: guard, defaultMode: 0440}
+        - name: guard-token
+          secret: {secretName: kingbus, defaultMode: 0440, items: [{key: admin-token, path: token}]}

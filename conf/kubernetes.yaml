@@ -1,9 +1,8 @@
-# A cluster of three nodes in Kubernetes, without Helm. The chart in conf/helm/kingbus has accounts and a
-# cluster key too, and can be scaled. Before you apply this file, build the image and create the passwords;
+# A cluster of three nodes in Kubernetes, without Helm. The chart in conf/helm/kingbus has accounts too,
+# and can be scaled. Before you apply this file, build the image and create the Secret;
 # docs/operating/kubernetes.md has the commands. Set the source's address three times below.
 # Prometheus finds the nodes with
 #   dns_sd_configs: [{names: [nodes.kingbus.svc.cluster.local], type: A, port: 2728}]
-# A cluster-key-file can be part of the Secret, whose files must not be readable by all users.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -71,6 +70,8 @@ data:
     initial-cluster: kingbus-0=http://kingbus-0.nodes.kingbus.svc.cluster.local:9590,kingbus-1=http://kingbus-1.nodes.kingbus.svc.cluster.local:9590,kingbus-2=http://kingbus-2.nodes.kingbus.svc.cluster.local:9590
     data-dir: /var/lib/kingbus
     reserve-data-size: 80GB
+    cluster-key-file: /run/secrets/kingbus/cluster-key
+    auth: {token-file: /run/secrets/kingbus/admin-token}
     source:
       addr: mysql.default.svc.cluster.local:3306
       user: repl
@@ -87,6 +88,8 @@ data:
     initial-cluster: kingbus-0=http://kingbus-0.nodes.kingbus.svc.cluster.local:9590,kingbus-1=http://kingbus-1.nodes.kingbus.svc.cluster.local:9590,kingbus-2=http://kingbus-2.nodes.kingbus.svc.cluster.local:9590
     data-dir: /var/lib/kingbus
     reserve-data-size: 80GB
+    cluster-key-file: /run/secrets/kingbus/cluster-key
+    auth: {token-file: /run/secrets/kingbus/admin-token}
     source:
       addr: mysql.default.svc.cluster.local:3306
       user: repl
@@ -103,6 +106,8 @@ data:
     initial-cluster: kingbus-0=http://kingbus-0.nodes.kingbus.svc.cluster.local:9590,kingbus-1=http://kingbus-1.nodes.kingbus.svc.cluster.local:9590,kingbus-2=http://kingbus-2.nodes.kingbus.svc.cluster.local:9590
     data-dir: /var/lib/kingbus
     reserve-data-size: 80GB
+    cluster-key-file: /run/secrets/kingbus/cluster-key
+    auth: {token-file: /run/secrets/kingbus/admin-token}
     source:
       addr: mysql.default.svc.cluster.local:3306
       user: repl
@@ -164,6 +169,8 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            # For commands in the pod.
+            - {name: KINGBUS_TOKEN_FILE, value: /run/secrets/kingbus/admin-token}
           ports:
             - {name: peers, containerPort: 9590}
             - {name: metrics, containerPort: 2728}

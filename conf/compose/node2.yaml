@@ -1,7 +1,7 @@
 # Node 2 of ../compose.yaml. Every key is explained in ../kingbus.yaml.
 name: node2
 peer-url: http://node2:9590
-admin-url: http://node2:9595
+admin-url: https://node2:9595
 metrics-addr: 0.0.0.0:2728
 initial-cluster: node1=http://node1:9590,node2=http://node2:9590,node3=http://node3:9590
 data-dir: /var/lib/kingbus
@@ -12,5 +12,9 @@ server:
   # The port that ../compose.yaml publishes. That file fills in the host from KINGBUS_HOST.
   advertise: "this-host.invalid:3391"
   user: replica
+# ../compose.yaml writes these two files from its variables.
+cluster-key-file: /tmp/cluster.key
 auth:
-  insecure: true   # only this host and the other nodes reach the admin API
+  token-file: /tmp/admin.token
+tls:
+  admin: {names: [localhost]}

@@ -5,6 +5,7 @@ was opened. It must not depend on the components of a node.
 """
 
 import gc
+import os
 import sys
 from contextlib import ExitStack
 from functools import partial
@@ -12,6 +13,7 @@ from functools import partial
 import trio
 
 from kingbus import log
+from kingbus.config.exposure import find_exposure_problems
 from kingbus.daemon.loop_latency import EventLoopLatencyRecorder
 from kingbus.daemon.node_process import NodeProcess
 from kingbus.daemon.reopening import NodeReopenController
@@ -28,7 +30,7 @@ from kingbus.daemon.startup.waiting import WaitingRoom
 from kingbus.daemon.supervisor import is_run_by_service_manager, suspend_watchdog
 from kingbus.daemon.waiting_ports import serve_while_waiting
 from kingbus.delay import own_delay
-from kingbus.errors import KingbusError
+from kingbus.errors import ConfigError, KingbusError
 from kingbus.net.idle_reads import IdleReadingClock
 from kingbus.net.open_files import (
     REPLICA_CONNECTIONS_MAX,
@@ -58,6 +60,9 @@ def main(options: NodeOptions) -> int:
     gc.freeze()
     gc.enable()
     config = options.config
+    if problems := list(find_exposure_problems(config, joins=options.join_arguments is not None)):
+        raise ConfigError(problems)
+    os.umask(os.umask(0o077) | 0o007)  # Other users get no file of the node, whichever library creates it.
     try:
         log.configure_logging(level=config.log_level, directory=config.log_dir)
     except OSError as error:

@@ -16,6 +16,7 @@ import trio
 from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address
 from kingbus.membership.member import PeerAddress
 from kingbus.net import resolver, sockets
+from kingbus.net.socket_owner import is_from_own_user
 from kingbus.pb import peer_pb2
 from kingbus.transport.codec import Buffer, drop_sent
 from kingbus.transport.errors import AddressInUseError, PeerUnreachableError, TlsError, TransportError
@@ -54,6 +55,10 @@ class Connection:
     def is_encrypted(self) -> bool:
         """Whether this connection to another node uses TLS."""
         return isinstance(self._stream, TlsStream)
+
+    def is_from_own_user(self) -> bool:
+        """Tell whether the client of this accepted connection runs on this machine, as this node's user or as root."""
+        return isinstance(self._stream, (trio.SocketStream, TlsStream)) and is_from_own_user(self._stream.socket)
 
     @property
     def certificate(self) -> bytes:

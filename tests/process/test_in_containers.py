@@ -107,11 +107,12 @@ def test_scrub_compares_members_whose_admin_urls_lead_nowhere(tmp_path: Path) ->
     skips.require_success(*BRIDGE_PROBE, reason="no right to make network namespaces, or no `ip`")
     names = ("n1", "n2", "n3")
     peers = {name: f"http://10.0.0.{number}:9590" for number, name in enumerate(names, 1)}
+    ClusterKeyring.generate_random_key().store(key := tmp_path / "cluster.key")
     with own_network(tmp_path, names) as (_, hosts), ExitStack() as stack:
         nodes = [KingbusNode(name, tmp_path / name) for name in names]
         for node, host in zip(nodes, hosts, strict=True):
             node.peer_url, node.admin_url = peers[node.name], "http://127.0.0.1:9595"
-            node.configure(initial_cluster=",".join(map("=".join, peers.items())))
+            node.configure(initial_cluster=",".join(map("=".join, peers.items())), cluster_key_file=str(key))
             stack.callback(node.kill9)
             with inside(host):
                 node.launch()

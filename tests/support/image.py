@@ -16,6 +16,8 @@ from tests.support.roots import PATH, SETPRIV, Inside, Root, Roots
 
 _REQUIRED_VARIABLE = re.compile(r"\$\{\w+:\?[^}]*\}")
 """A variable that has to be set."""
+_CHOSEN = "c0" * 16
+"""A value that is valid as a host name, a password and a token, and doubled as a cluster key."""
 
 
 @dataclass(slots=True)
@@ -86,7 +88,8 @@ class Container:
         assert service["read_only"]
         assert (service["cap_drop"], service["security_opt"]) == (["ALL"], ["no-new-privileges:true"])
         user, _, group = image.settings["USER"].partition(":")
-        chosen = {name: _REQUIRED_VARIABLE.sub("chosen", text) for name, text in service["environment"].items()}
+        chosen = {name: _REQUIRED_VARIABLE.sub(_CHOSEN, text) for name, text in service["environment"].items()}
+        chosen["KINGBUS_CLUSTER_KEY"] *= 2
         self._limits = [
             *(*SETPRIV, f"--reuid={user}", f"--regid={group}", "--clear-groups"),
             *("--inh-caps=-all", "--bounding-set=-all", "--no-new-privs"),

@@ -301,8 +301,8 @@ def three_nodes(place: Path, source: MySQLServer, settings: Mapping[str, object]
     (place / "pw").write_text(PASSWORD)
     (place / "replica.token").write_text(f"replica:{PASSWORD}\n")
     try:
-        token, run = block(page, "Three nodes", "sh").splitlines()
-        machines.typed(token)
+        *secrets, run = block(page, "Three nodes", "sh").splitlines()
+        machines.typed("\n".join(secrets))
         run = run.partition(" #")[0]
         for number in range(1, 4):
             machines.start(number, run.replace("node1", f"node{number}"))

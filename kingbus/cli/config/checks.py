@@ -21,11 +21,12 @@ if TYPE_CHECKING:
 ARCHIVE_CHECK_SECONDS_MAX: Final = 10.0
 
 
-def find_startup_problems(config: Config) -> Iterator[ConfigProblem]:
+def find_startup_problems(config: Config, *, joins: bool = False) -> Iterator[ConfigProblem]:
     """Yield the problems that would stop a node from starting although its configuration file is valid, such as an
     unreadable password file or a data-dir that is not a directory.
     """
     from kingbus.config.credentials import find_secret_loading_problems
+    from kingbus.config.exposure import find_exposure_problems
     from kingbus.daemon.configured.initial import find_source_config_problems
 
     problems = find_secret_loading_problems(config, os.environ)
@@ -33,6 +34,7 @@ def find_startup_problems(config: Config) -> Iterator[ConfigProblem]:
     if not any(each.key in {"archive.to", "archive.credentials-file"} for each in problems):
         yield from _find_google_file_problems(config)
     yield from find_source_config_problems(config)
+    yield from find_exposure_problems(config, joins=joins)
     for key, path in (("data-dir", config.data_dir), ("log-dir", config.log_dir)):
         if path is not None and not folder_exists(place := _nearest_existing_path(path)):
             yield ConfigProblem(key=key, message=f"{place} is not a directory")

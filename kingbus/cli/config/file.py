@@ -1,5 +1,6 @@
 """Loads the configuration file of this machine's node."""
 
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -20,7 +21,7 @@ def load_config_or_print_problems(path: Path, *, joins: bool = False, as_start: 
     from kingbus import config
     from kingbus.cli.config.checks import find_startup_problems
 
-    check = find_startup_problems if as_start else None
+    check = partial(find_startup_problems, joins=joins) if as_start else None
     try:
         return config.load(path, joins=joins, check=check)
     except ConfigError as error:

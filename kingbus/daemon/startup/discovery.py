@@ -139,7 +139,8 @@ class StartupPeerClient:
             if problem and prepared.requires_tls:
                 raise BootstrapError(
                     f"cannot join: this node has no cluster key, and cannot get it: {problem}",
-                    hint="Copy the cluster-key-file of another member to this node.",
+                    hint=f"Copy another member's cluster-key-file, or else {CLUSTER_KEY_FILE} from its data-dir, "
+                    "and name the copy in cluster-key-file.",
                 )
         elif self._key is not None:
             # The answers are not needed, but a member's certificate shows which certificate authority is current.

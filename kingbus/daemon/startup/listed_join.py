@@ -12,6 +12,7 @@ from kingbus import log
 from kingbus.admin.api.schema import AddMember
 from kingbus.admin.members.listed_nodes import LISTED_JOIN_RPC_METHOD, encode_join_request
 from kingbus.config import Config
+from kingbus.config.exposure import needs_certificates_from_start
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.errors import KingbusError
 from kingbus.node.admission import Admission
@@ -37,13 +38,14 @@ def joins_by_itself(config: Config) -> bool:
 
 
 def dial_members(config: Config, keys: ClusterKeyring) -> Dial:
-    """Return how a node that is no member connects. With `tls.peer.mode: required`, it verifies who answers.
+    """Return how a node that is no member connects. If members need certificates, it verifies who answers.
 
     While a rotation is due, the members' certificates come from a later key of the file.
     """
+    is_strict = needs_certificates_from_start(config)
 
     def trusting(key: ClusterKeyring) -> Dial:
-        return PeerTlsConnector(None, secret=lambda: key, is_required=lambda: config.peer_tls.mode == "required").dial
+        return PeerTlsConnector(None, secret=lambda: key, is_required=lambda: is_strict).dial
 
     *earlier, last = map(trusting, (keys, *keys.decrypt_only_keys))
 

@@ -17,6 +17,7 @@ import trio
 
 from kingbus import log
 from kingbus.config import Config
+from kingbus.config.exposure import needs_certificates_from_start
 from kingbus.daemon.startup.blank_directory import POLL_SECONDS, is_blank, wait_until_quiet
 from kingbus.daemon.startup.discovery import StartupPeerClient
 from kingbus.daemon.startup.listed_join import joins_by_itself
@@ -232,14 +233,13 @@ async def _open_node(
     bootstrap = _bootstrap_config(options, secret)
     if options.is_standalone:
         bootstrap = await runner(_standalone_bootstrap_config, options.config, directory)
-    peer_mode = options.config.peer_tls.mode
     applied = await runner(database.checkpoint)
     questions = StartupPeerClient(
         bootstrap.name,
         directory,
         secret,
         runner,
-        is_strict=peer_mode == "required",
+        is_strict=needs_certificates_from_start(options.config),
         announced=applied.cluster_key if applied is not None else None,
         listens=options.peer_listen_address,
     )
@@ -268,7 +268,7 @@ async def _open_node(
                 raise MemberRemovedError(f"{prepared.identity.name} was removed from the cluster")
         relays = await runner(partial(RelayStateMachine.load, database=database, log=store, runner=runner, files=store))
         stored = relays.state.peer_tls
-        if stored is not None and stored.required and peer_mode == "disabled":
+        if stored is not None and stored.required and options.config.peer_tls.mode == "disabled":
             raise StartRefusedError(
                 "tls.peer.mode is disabled, but this cluster requires a TLS certificate from every member",
                 hint="Remove tls.peer.mode.",

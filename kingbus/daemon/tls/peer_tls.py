@@ -41,11 +41,15 @@ from kingbus.storage.directory import NodeIdentity as StoredIdentity
 from kingbus.threads import BlockingCallRunner
 from kingbus.transport.connection import Connection, accept_tls, dial
 from kingbus.transport.errors import PeerUnreachableError, TlsError
-from kingbus.transport.hello import Verdict
+from kingbus.transport.hello import Refusal, Verdict
 from kingbus.transport.security import doubt_receiver, judge_identity, judge_unproven
 from kingbus.transport.tls import CLUSTER_NAME, begins_with_tls, client_context, server_context
 
 _NON_MEMBER_IDENTITY = MemberCertificateIdentity(cluster_id=0, member_id=0, role="none")
+_OTHER_USER_REASON = (
+    "a member without a certificate must run as the same user, unless all have one cluster-key-file and "
+    "tls.peer.mode: required"
+)
 
 
 def certificate_identity(stored: StoredIdentity) -> MemberCertificateIdentity:
@@ -63,7 +67,7 @@ class PeerTlsConnector:
 
     The callbacks return current values: `secret` the cluster key, `trust` the trusted certificate authorities, and
     `newcomers` the members that have never run and so may have no certificate. With `is_plain`, connections to members
-    do not use TLS.
+    do not use TLS. With `trusts_only_own_user`, other users of the machine are never members without a certificate.
     """
 
     def __init__(
@@ -76,6 +80,7 @@ class PeerTlsConnector:
         is_required: Callable[[], bool] = lambda: False,
         newcomers: Callable[[], Collection[int]] = frozenset,
         is_plain: bool = False,
+        trusts_only_own_user: bool = False,
         files: PeerCertificateFiles | None = None,
     ) -> None:
         self._identity = identity
@@ -83,6 +88,7 @@ class PeerTlsConnector:
         self._is_required = is_required
         self._newcomers = newcomers
         self._is_plain = is_plain
+        self._trusts_only_own_user = trusts_only_own_user
         self._files = files
         self._trust = trust
         self.seen = seen
@@ -149,6 +155,8 @@ class PeerTlsConnector:
             return judge_identity(
                 hello, verdict, MemberCertificateIdentity.from_certificate(connection.certificate), cluster
             )
+        if self._trusts_only_own_user and verdict.is_member and not connection.is_from_own_user():
+            return Verdict(code=Refusal.CERTIFICATE, reason=_OTHER_USER_REASON)
         if not self._is_required():
             return verdict
         return judge_unproven(hello, verdict, is_encrypted=connection.is_encrypted, newcomers=self._newcomers())

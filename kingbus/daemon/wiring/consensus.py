@@ -5,6 +5,7 @@
 import random
 from functools import partial
 
+from kingbus.config.exposure import needs_own_user_at_peer_port, needs_proven_members
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.daemon.comparison.comparer import LogComparer
 from kingbus.daemon.copy.donating import DataFileDonorService
@@ -44,7 +45,8 @@ class ConsensusComponents:
             trust=policy.trust,
             seen=opened.newer_peer_authorities,
             is_required=policy.is_required,
-            newcomers=policy.newcomers,
+            newcomers=frozenset if needs_proven_members(config) else policy.newcomers,
+            trusts_only_own_user=needs_own_user_at_peer_port(config),
             is_plain=not self.encrypts,
             files=configured_peer_certificate_files(opened.options.credentials, runner),
         )

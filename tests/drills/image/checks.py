@@ -42,6 +42,7 @@ class Deployment:
         os.chown(token, image.user, image.group)
         self.settings = yaml.safe_load(block(text_of("quickstart"), "Three nodes", "yaml"))
         assert self.settings["admin-url"].startswith(f"https://{ADDRESS}:")
+        del self.settings["cluster-key-file"]  # A cluster of one makes its own key.
         self.settings |= {
             "initial-cluster": self.settings["initial-cluster"].partition(",")[0],
             "metrics-addr": "0.0.0.0:2728",

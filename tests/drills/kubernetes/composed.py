@@ -4,6 +4,7 @@ import functools
 import json
 import re
 import resource
+import secrets
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -30,6 +31,8 @@ class _Compose:
             "KINGBUS_SOURCE_PASSWORD": servers.REPLICATION_PASSWORD,
             "KINGBUS_SERVER_PASSWORD": "first-of-replica",
             "KINGBUS_TARGET_PASSWORD": guarded.PASSWORD,
+            "KINGBUS_ADMIN_TOKEN": secrets.token_hex(16),
+            "KINGBUS_CLUSTER_KEY": secrets.token_hex(32),
             "KINGBUS_HOST": ground.engine.host.address,
             "DOCKER_BUILDKIT": "0",  # Debian's Docker has no buildx.
         }

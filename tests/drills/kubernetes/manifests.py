@@ -2,6 +2,7 @@
 
 import json
 import re
+import secrets
 from pathlib import Path
 
 from tests.drills.clients import accounts
@@ -27,7 +28,10 @@ def install_earlier(relay: Relay) -> None:
 
 
 def upgrade(relay: Relay) -> None:
-    """Apply today's file. One connector is away meanwhile, and comes back with its offset."""
+    """Complete the Secret, and apply today's file. One connector is away meanwhile, and returns with its offset."""
+    key = relay.kubectl("exec", "kingbus-0", "--", "cat", "/var/lib/kingbus/cluster.key")
+    relay.passwords |= {"cluster-key": key, "admin-token": secrets.token_hex(16)}
+    relay.write_secret("kingbus")
     with relay.pipeline.readers_stopped(DEBEZIUM):
         _apply(relay, relay.ground.tree, relay.ground.image)
         relay.wait_for_rollout()

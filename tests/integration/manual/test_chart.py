@@ -231,10 +231,12 @@ CHART_ONLY = (
     # Kubernetes lets these not change in place.
     r"(matchLabels|selector|metadata labels) app.kubernetes.io/(instance|component)",
     r"serviceName|volumeClaimTemplates 0 (kind|apiVersion)",
-    # Accounts and a cluster key, which need the hook.
+    # Accounts and generated keys, which need the hook.
     r"(volumes keys|/run/secrets/keys|ports admin|env KINGBUS_NODE_CONFIG) ",
     r"containers guard (env POD_NAME|volumeMounts /etc/kingbus) ",
     r"^ files \S+ (admin-url|auth|tls|cluster-key-file)",
+    # The manifest's token, which the chart has among its keys.
+    r"(env KINGBUS_TOKEN_FILE|volumes guard-token|/run/secrets/admin) ",
     # Files that describe the relay. The manifest's apply at the first start, and have one user.
     r"^ files \S+ (apply-changes|users|source mode|source semi-sync|server user|server password-file)",
     r"checksum/settings|imagePullPolicy|serviceAccountName|enableServiceLinks|^ readers type",

@@ -34,7 +34,7 @@ def programs() -> None:
 
 
 def test_docker_compose_config_accepts_the_compose_file_and_requires_its_variables() -> None:
-    """Compose needs the host and both passwords, and names a variable that is missing."""
+    """Compose needs the host and the secrets, and names a variable that is missing."""
     command = [installations.of_containers("docker-compose"), "-f", "conf/compose.yaml", "config"]
 
     def told(**passwords: str) -> subprocess.CompletedProcess[str]:
@@ -46,19 +46,24 @@ def test_docker_compose_config_accepts_the_compose_file_and_requires_its_variabl
             text=True,
         )
 
-    whole = told(KINGBUS_HOST="h", KINGBUS_SOURCE_PASSWORD="a", KINGBUS_SERVER_PASSWORD="b")
+    needed = {
+        "KINGBUS_HOST": "the address at which replicas reach this host",
+        "KINGBUS_SOURCE_PASSWORD": "the password of the source's user",
+        "KINGBUS_SERVER_PASSWORD": "the password that replicas will use",
+        "KINGBUS_ADMIN_TOKEN": "the token that the admin API will require",
+        "KINGBUS_CLUSTER_KEY": "the cluster key",
+    }
+    whole = told(**dict.fromkeys(needed, "a"))
     assert whole.returncode == 0, whole.stderr
     assert set(json.loads(whole.stdout)["services"]) == {"node1", "node2", "node3"}
-    without_password = told(KINGBUS_HOST="h", KINGBUS_SOURCE_PASSWORD="a")
-    assert "the password that replicas will use" in without_password.stderr
-    without_host = told(KINGBUS_SOURCE_PASSWORD="a", KINGBUS_SERVER_PASSWORD="b")
-    assert "the address at which replicas reach this host" in without_host.stderr
+    for name, explanation in needed.items():
+        assert explanation in told(**dict.fromkeys(needed.keys() - {name}, "a")).stderr
 
 
 def test_kubernetes_api_server_accepts_the_manifest(tmp_path: Path) -> None:
     """By the commands of the manual, also where pods are restricted, and again."""
     page = typed_parts(text_of("kubernetes"))[0][1].replace("\\\n", " ")
-    for name in ("source.password", "replica.password"):
+    for name in ("source.password", "replica.password", "admin.token", "cluster.key"):
         (tmp_path / name).write_text("secret")
         page = page.replace(f"={name}", f"={tmp_path}/{name}")
     # There is no machine here that would run a pod: what follows would wait for one.
@@ -126,5 +131,5 @@ def test_manifest_and_patch_apply_over_those_that_had_an_empty_dir(tmp_path: Pat
             assert patched.returncode == 0, patched.stderr
         found = json.loads(kubectl("-n", "kingbus", "get", "statefulset", "kingbus", "-o", "json").stdout)
     pod = found["spec"]["template"]["spec"]
-    assert {each["name"] for each in pod["volumes"]} == {"config", "passwords", "guard-password"}
+    assert {each["name"] for each in pod["volumes"]} == {"config", "passwords", "guard-password", "guard-token"}
     assert pod["terminationGracePeriodSeconds"] > 86400

@@ -35,6 +35,7 @@ peer-url: http://127.0.0.1:9590
 data-dir: /var/lib/kingbus
 reserve-data-size: 1GB
 segment-size: 64MB
+cluster-key-file: /etc/kingbus/cluster.key
 auth: {token-file: /etc/kingbus/admin.token}
 """
 
@@ -135,7 +136,7 @@ def test_the_systemd_service_installed_as_in_the_manual_runs_as_its_own_user(tmp
         page = text_of("install")
         machine.run(block(page, "With systemd", "sh"), directory="/src")
         machine.path("etc/kingbus/kingbus.yaml").write_text(CONFIG)
-        machine.run("umask 077; head -c 32 /dev/urandom | base64 > /etc/kingbus/admin.token")
+        machine.run(block(text_of("quickstart"), "Three nodes", "sh").partition("kingbus run")[0])
         *before, _, _ = block(page, "With systemd", "sh", 1).splitlines()
         machine.run("\n".join(before))
         machine.run("systemctl enable kingbus")  # nothing can be started here

@@ -3,7 +3,6 @@
 import contextlib
 import json
 import re
-import secrets
 import shlex
 import shutil
 from collections.abc import Sequence
@@ -211,10 +210,7 @@ def test_documented_commands_for_replicas_backups_and_the_archive_run_successful
     workload.make_tables(source)
     archive = world.directory / "archive"
     archive.mkdir()
-    key = world.directory / "cluster.key"
-    key.touch(0o600)
-    key.write_text(secrets.token_hex(32))
-    settings = {"archive": f"{{to: {archive}, open-every: 1s}}", "cluster-key-file": key}
+    settings = {"archive": f"{{to: {archive}, open-every: 1s}}"}
     with three_nodes(world.directory / "kingbus", source, settings) as machines:
         reader = Reader(machines, *COPIES)
         follow_replicas(reader, machines, source, replica)
@@ -233,7 +229,6 @@ def test_documented_commands_for_replicas_backups_and_the_archive_run_successful
 
         wait_for(archived, what="everything to be in the archive")
         machines.stop()
-        (machines.place / key.name).hardlink_to(key)
         follow_disaster(machines, source)
         reader.assert_whole()
 
@@ -343,7 +338,7 @@ def test_documented_commands_for_chained_relays_and_source_failover_run_successf
     with three_nodes(world.directory / "kingbus", source) as machines:
         reader = Reader(machines, *SOURCES)
         machines.add_site_logins()
-        reader.typed("scaling", {"http://relay1:9595": relay.admin_url})
+        reader.typed("scaling", {"https://relay1:9595": relay.admin_url})
         assert "scripts/bench" in reader.next("scaling", "sh")  # that takes minutes
         wait_for(
             lambda: relay.status()["executed_gtid_set"] == source.gtid_executed(),

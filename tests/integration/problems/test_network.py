@@ -43,7 +43,7 @@ def test_blocked_ports_and_a_missing_replica_listener_are_reported_with_working_
             node.configure(
                 **world.defaults,
                 initial_cluster=",".join(map("=".join, peers.items())),
-                auth={"token-file": str(token)},
+                auth={"token-file": str(token), "insecure": True},
             )
             world.started.append(node)
             node.launch()

@@ -15,6 +15,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from kingbus import config
+from kingbus.config.exposure import find_exposure_problems
 from kingbus.daemon.startup.replacement import rejoin_instructions
 from kingbus.storage.directory import DataDirectory
 from kingbus.storage.layout import GUARD_DIRECTORY, TEMPORARY_DIRECTORY
@@ -65,7 +66,8 @@ def test_the_nodes_of_the_compose_file_form_a_cluster() -> None:
         assert node.server.addr is not None
         inside = [int(port.rpartition(":")[2]) for port in service["ports"]]
         assert inside == [node.server.addr.port, node.admin_url.address.port]
-        # Whoever reaches the admin API there controls the cluster.
+        assert not (node.auth.insecure or node.auth.allows_anonymous_access)
+        assert list(find_exposure_problems(node)) == []
         assert service["ports"][1].startswith("127.0.0.1:")
         published += [port.rpartition(":")[0].rpartition(":")[2] for port in service["ports"]]
     assert len(set(published)) == len(published)
@@ -81,15 +83,24 @@ def test_compose_nodes_advertise_the_ports_that_the_host_publishes(tmp_path: Pat
         copy = tmp_path / "kingbus.yaml"
         command = [
             word.replace("$$", "$")
-            .replace(service["command"][-1], str(copy))
+            .replace("/tmp/", f"{tmp_path}/")
             .replace(mounted_at, str(CONF / file))
             .replace("exec kingbus", "exec echo")
             for word in service["entrypoint"] + service["command"]
         ]
-        environment = {"PATH": "/usr/bin:/bin", "KINGBUS_HOST": host}
+        environment = {
+            "PATH": "/usr/bin:/bin",
+            "KINGBUS_HOST": host,
+            "KINGBUS_ADMIN_TOKEN": "t",
+            "KINGBUS_CLUSTER_KEY": "k",
+        }
         arguments = subprocess.check_output(command, env=environment, text=True)
         assert arguments == f"run --config {copy}\n"
-        server = config.load(copy).server
+        node = config.load(copy)
+        for path, text in ((node.auth.token_file, "t\n"), (node.cluster_key_file, "k\n")):
+            written = tmp_path / path.relative_to("/tmp")
+            assert (written.read_text(), written.stat().st_mode & 0o777) == (text, 0o600)
+        server = node.server
         assert server is not None
         assert str(server.advertise) == f"{host}:{service['ports'][0].partition(':')[0]}"
 
@@ -121,7 +132,8 @@ def test_the_pods_of_the_manifest_form_a_cluster() -> None:
         }
         assert node.metrics_addr.is_wildcard
         assert str(node.data_dir) == CONTAINER["volumeMounts"][0]["mountPath"]
-        assert list(node.warnings()) == []
+        assert list(node.warnings()) == list(find_exposure_problems(node)) == []
+        assert {"name": "KINGBUS_TOKEN_FILE", "value": str(node.auth.token_file)} in CONTAINER["env"]
 
 
 def test_selectors_ports_and_volumes_in_the_kubernetes_manifest_are_consistent() -> None:

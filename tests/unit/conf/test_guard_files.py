@@ -53,7 +53,10 @@ def test_each_compose_node_has_a_guard_with_its_own_volume(name: str, node_name:
     for key in ("image", "build", "restart", "read_only", "cap_drop", "security_opt"):
         assert service[key] == node[key]
     assert options_of(service["command"])["save_to"] == service["environment"]["TMPDIR"] == VOLUME
-    assert service["volumes"] == [f"{name}:{VOLUME}"]
+    assert service["volumes"] == [node["volumes"][0], f"{name}:{VOLUME}"]
+    assert service["environment"]["KINGBUS_NODE_CONFIG"] == node["volumes"][0].split(":")[1]
+    secrets = [line.strip() for line in node["entrypoint"][2].splitlines() if not line.startswith("sed ")]
+    assert service["entrypoint"][2].splitlines() == secrets
     assert name in added["volumes"]
     assert "--listener" not in " ".join(service["command"]), "the nodes advertise their addresses"
     assert service["healthcheck"] == {"disable": True}
@@ -74,5 +77,8 @@ def test_guard_container_saves_to_a_persistent_volume_and_sees_no_file_of_the_no
     assert own == [each["name"] for each in pod["volumes"] if "$patch" not in each]
     assert "terminationGracePeriodSeconds" not in pod, "the node's is long enough, and must stay so"
     assert set(own).isdisjoint(each["name"] for each in node["volumeMounts"])
-    assert list(mounts) == [str(Path(options["target_password_file"]).parent)]
-    assert container["env"] == [{"name": "TMPDIR", "value": "/tmp"}]
+    variables = {each["name"]: each["value"] for each in container["env"]}
+    token = Path(variables.pop("KINGBUS_TOKEN_FILE"))
+    assert list(mounts) == [str(Path(options["target_password_file"]).parent), str(token.parent)]
+    assert pod["volumes"][-1]["secret"]["items"] == [{"key": "admin-token", "path": token.name}]
+    assert variables == {"TMPDIR": "/tmp"}

@@ -304,3 +304,17 @@ async def test_leaders_reachability_check_of_a_joining_node_uses_tls(nursery):
     await dial_back(url, name="n4", token="ab", dial=dialled)
     assert [each.is_encrypted for each in seen] == [True]
     await dial_back(url, name="n4", token="ab")
+
+
+async def test_on_loopback_another_user_is_no_member_without_a_certificate(monkeypatch):
+    """Neither before certificates are required, nor as a member that was just added."""
+    async with members(a=KEY, b=None, c=KEY) as (_, a, b, c):
+        a.transport.register("echo", echo, newcomers=True)
+        a.transport._security._trusts_only_own_user = True
+        assert (await b.transport.call(a.id, "echo")).status == 200
+        monkeypatch.setattr("kingbus.net.socket_owner.find_client_user", lambda _: 54321)
+        for is_required in (False, True):
+            a.is_required, a.newcomers = is_required, {b.id}
+            with pytest.raises(HelloRefusedError, match="must run as the same user"):
+                await b.transport.call(a.id, "echo")
+            assert (await c.transport.call(a.id, "echo")).status == 200
