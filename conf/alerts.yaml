@@ -151,7 +151,7 @@ groups:
   - alert: KingbusConfiguration
     expr: |-
       max by (job, code, severity) (
-        kingbus_problem{code=~"settings-differ|founds-alone|instance-stops-late|instance-starts-writable"} > 0
+        kingbus_problem{code=~"settings-differ|founds-alone|instance-stops-late|instance-starts-writable|readers-clear-text"} > 0
         unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
     for: 6h
     labels:
@@ -162,7 +162,8 @@ groups:
         volume, a member would found a second cluster, and pull from the source{{ end }}{{ if eq $labels.code
         "instance-stops-late" }}a reboot may stop the node before the database server on its machine{{
         end }}{{ if eq $labels.code "instance-starts-writable" }}the option files of a database server
-        beside a guard lack `read_only`{{ end }}'
+        beside a guard lack `read_only`{{ end }}{{ if eq $labels.code "readers-clear-text" }}the source
+        demands TLS, but readers of a member get its rows in clear text{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusTaskFailed
     expr: |-

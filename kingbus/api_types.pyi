@@ -53,6 +53,7 @@ class ArchiveData(TypedDict):
     target: str
     serving: bool
     archiving: bool
+    is_encrypted: NotRequired[bool | None]
     files: int
     files_behind: int | None
     files_missing: int
@@ -467,6 +468,7 @@ class GuardViewData(TypedDict):
     is_guarded: bool
     schedule: ScheduleData | None
     guards: list[str]
+    tls_source: NotRequired[str]
     review_revision: NotRequired[int]
     instances: NotRequired[list[InstanceData]]
     semi_sync: NotRequired[bool]
@@ -949,6 +951,7 @@ class ReplicaSourcesData(TypedDict):
     by_position: bool
     primary_ids: NotRequired[list[int]]
     nodes: list[SourceNodeData]
+    tls_source: NotRequired[str]
     purged_gtid_set: NotRequired[str]
 
 class RetiredData(TypedDict):

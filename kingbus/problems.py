@@ -1213,6 +1213,14 @@ class ProblemCode(StrEnum):
         "kingbus user set USER --queries-password-file FILE",
         breaks_functionality=True,
     )
+    READERS_CLEAR_TEXT = "readers-clear-text", ProblemKind(
+        "warning", _CONFIGURATION_ALERT,
+        "the source demands TLS, but readers of a member get its rows in clear text",
+        "switch TLS on at these readers",
+        "switch TLS on at these readers. At a replica of MySQL 8.0.23 or later: "
+        "`STOP REPLICA IO_THREAD; CHANGE REPLICATION SOURCE TO SOURCE_SSL = 1; START REPLICA IO_THREAD`",
+        "they have attached before the listeners took over the source's `require_secure_transport`",
+    )
     REPLICAS_LOGIN = "replicas-login", ProblemKind(
         "degraded", _REPLICAS_LOCKED_OUT_ALERT,
         "a member refuses the login of replicas (error 1045)",

@@ -61,6 +61,7 @@ class ArchiveStatus:
 
     store_location: str
     serves_replicas: bool
+    is_encrypted: bool = False
     is_uploading_node: bool
     files: int
     files_behind: int | None
@@ -92,6 +93,7 @@ class Archiver:
         leads: Callable[[], bool],
         compression: str = "none",
         serving: bool = True,
+        is_encrypted: bool = False,
         open_every: float | None = None,
         quiet_at: Callable[[], float | None] = lambda: None,
         hangs: HangWatch | None = None,
@@ -109,6 +111,7 @@ class Archiver:
         self._leads = leads
         self._compression = compression
         self.is_serving = serving
+        self._is_encrypted = is_encrypted
         self._hangs = hangs or HangWatch(self._store.display_location)
         self._last_success: float | None = None
         self._failures: dict[str, tuple[str, type[Exception]]] = {}
@@ -231,6 +234,7 @@ class Archiver:
         files = self._catalogue.entries()
         return ArchiveStatus(
             store_location=self._store.display_location,
+            is_encrypted=self._is_encrypted,
             serves_replicas=self.is_serving,
             is_uploading_node=self._leads(),
             files=len(files),

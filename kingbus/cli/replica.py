@@ -49,7 +49,7 @@ def sql(
     ] = "",
     tls: Annotated[
         bool,
-        typer.Option("--tls", help="Connect with TLS, for users and nodes that require it; not needed for MySQL 9."),
+        typer.Option("--tls", help="Print statements with TLS, even if the node does not seem to offer it."),
     ] = False,
     net_timeout: Annotated[
         str,
@@ -68,12 +68,19 @@ def sql(
     A replica with MySQL 8.0.23 or later then switches between the nodes by itself when nodes fail or change. The
     statements contain the password in KINGBUS_SERVER_PASSWORD, or else a placeholder.
     """
+    from kingbus.binlog.mariadb_gtid import MYSQL
+    from kingbus.procedures.channel.attachment import rank_nodes_as_replica_source
+    from kingbus.procedures.shared.listener_tls import is_tls_offered
+    from kingbus.servers.dialect import ReplicationSqlDialect
+
     seconds = math.ceil(parse_duration_option("--net-timeout", net_timeout)) if net_timeout else None
     with create_admin_client(admin, token_file) as api:
         sources = api.get_binlog_server_nodes(channel=channel)
         source = _try_fetch_source_status(api, channel)
-    from kingbus.procedures.channel.attachment import rank_nodes_as_replica_source
-
+        dialect = ReplicationSqlDialect.from_flavor_and_version(
+            sources["flavor"] or MYSQL, replica_version or sources["version"]
+        )
+        tls = tls or is_tls_offered(api, dialect)
     nodes = rank_nodes_as_replica_source(sources)
     if not nodes:
         raise UsageError("no node listens for replicas", hint="kingbus server start on each node, or server.addr")
@@ -81,6 +88,8 @@ def sql(
         sources, nodes, user, replica_version, for_channel, tls=tls, net_timeout=seconds
     ):
         print_stdout(f"{statement};")
+    if not tls:
+        print_stderr("kingbus: the node offers this replica no TLS (tls.server), so its rows travel in clear text")
     for caution in _find_attach_warnings(source) if source is not None else ():
         print_stderr(f"kingbus: {texts.add_channel_option_to_commands(caution, channel)}")
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Final, Protocol
 
 from kingbus.daemon.authentication import ClusterAuthRequirementTracker
 from kingbus.daemon.capacity import StorageCapacity
@@ -14,6 +14,10 @@ from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.health.member_warnings import warn_if_redundancy_lost, warn_if_reserve_size_too_small
 from kingbus.problems import Problem, ProblemCode
+from kingbus.state.secure_transport import SecureTransport, get_secure_transport
+from kingbus.texts import format_and_n_more_suffix
+
+_READERS_NAMED_MAX: Final = 5
 
 
 class ProblemSource(Protocol):
@@ -63,6 +67,7 @@ class NodeProblemCollector:
             )
         for source in self.security_problem_sources:
             yield from source.problems()
+        yield from self._clear_text_reader_problems()
         yield from self.host_names.problems()
         yield from self.background_tasks.problems()
         yield from self.cpu.problems()
@@ -96,6 +101,21 @@ class NodeProblemCollector:
         if config.archive and not config.archive.encrypt and config.at_rest.encrypt != "none":
             text = "its log is encrypted, but the archive gets every row in clear text"
             yield Problem(code=ProblemCode.ARCHIVE_CLEAR, text=text)
+
+    def _clear_text_reader_problems(self) -> Iterator[Problem]:
+        readers = {
+            f"{each.user}@{each.host}"
+            for channel in self.channels.list_channels()
+            if channel.server.ssl_context is not None
+            and get_secure_transport(channel.relay.state.source) in {SecureTransport.ON, SecureTransport.POSTPONED}
+            for each in channel.server.connections
+            if each.dump is not None and not each.secured.tls_version
+        }
+        if readers:
+            names = ", ".join(sorted(readers)[:_READERS_NAMED_MAX])
+            more = format_and_n_more_suffix(len(readers) - _READERS_NAMED_MAX)
+            text = f"the source demands TLS, but these readers use clear text: {names}{more}"
+            yield Problem(code=ProblemCode.READERS_CLEAR_TEXT, text=text)
 
     def _find_disk_space_problems(self) -> Iterator[Problem]:
         if fault := self.storage_capacity.describe_disk_fault():

@@ -230,6 +230,7 @@ class NodeProcess:
             "file offers": control.files.offers.run,
             "file changes": control.files.offers.changes.run,
             "journal": control.journal.run,
+            "postponed TLS": control.end_postponed_tls,
             "problem gauge": control.problem_gauge.run,
             "backlogs": control.operations.backlogs.run,
         }

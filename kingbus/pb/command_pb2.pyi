@@ -2694,6 +2694,7 @@ class ClusterKey(_message.Message):
     FORMER_AUTHORITIES_FIELD_NUMBER: _builtins.int
     REVOKED_FIELD_NUMBER: _builtins.int
     ISSUED_FIELD_NUMBER: _builtins.int
+    SERIAL_PREFIX_FIELD_NUMBER: _builtins.int
     key_id: _builtins.str
     former_id: _builtins.str
     """While the cluster changes to this key: the one before it, whose certificates members still show,
@@ -2701,6 +2702,8 @@ class ClusterKey(_message.Message):
     """
     generation: _builtins.int
     """of the authority whose certificates members show; 0: 1"""
+    serial_prefix: _builtins.int
+    """Random, in a cluster that was restored from an archive. As in RevokedCertificates, for all other names."""
     @_builtins.property
     def check(self) -> Global___Sealed:
         """a known text, sealed"""
@@ -2730,10 +2733,11 @@ class ClusterKey(_message.Message):
         former_authorities: _abc.Iterable[Global___FormerAuthority] | None = ...,
         revoked: _abc.Iterable[Global___RevokedCertificates] | None = ...,
         issued: _abc.Iterable[Global___IssuedCertificates] | None = ...,
+        serial_prefix: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["check", b"check", "handed", b"handed"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["check", b"check", "former_authorities", b"former_authorities", "former_id", b"former_id", "generation", b"generation", "handed", b"handed", "issued", b"issued", "key_id", b"key_id", "revoked", b"revoked"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["check", b"check", "former_authorities", b"former_authorities", "former_id", b"former_id", "generation", b"generation", "handed", b"handed", "issued", b"issued", "key_id", b"key_id", "revoked", b"revoked", "serial_prefix", b"serial_prefix"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

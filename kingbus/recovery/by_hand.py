@@ -26,6 +26,7 @@ def build_manual_recovery_sql(
     end: GtidSet,
     stops: Sequence[tuple[GtidSet, GtidSet]],
     node: Address | None,
+    tls: bool = True,
     following: str = "",
     tells_start: bool = False,
 ) -> list[str]:
@@ -38,7 +39,7 @@ def build_manual_recovery_sql(
     restored backup may not have it.
     """
     host, port = (node.host, node.port) if node is not None else (HOST_PLACEHOLDER, 3306)
-    attach = dialect.attach(host, port, USER_PLACEHOLDER, PASSWORD_PLACEHOLDER)
+    attach = dialect.attach(host, port, USER_PLACEHOLDER, PASSWORD_PLACEHOLDER, tls=tls)
     tells_start = tells_start and bool(start)
     if dialect.is_mariadb:
         found = _mariadb_recovery_statements(dialect, start, end, stops, attach)

@@ -32,6 +32,8 @@ class RevokedClientCertificates:
     times: Mapping[str, int] = field(default_factory=dict)
     valid_serial_prefixes_by_name: Mapping[str, int] = field(default_factory=dict)
     revocation_lists: tuple[RevocationList, ...] = ()
+    common_serial_prefix: int = 0
+    """The prefix for all other names, in a cluster that was restored from an archive."""
 
     @classmethod
     def from_key_announcement(cls, announced: ClusterKey | None) -> Self:
@@ -42,7 +44,12 @@ class RevokedClientCertificates:
         return cls(
             times={each.name: each.time for each in revoked},
             valid_serial_prefixes_by_name={each.name: each.serial_prefix for each in revoked if each.serial_prefix},
+            common_serial_prefix=announced.serial_prefix if announced else 0,
         )
+
+    def get_valid_serial_prefix(self, name: str) -> int:
+        """Return how the serial numbers of this name's valid certificates begin, or 0 if that is open."""
+        return self.valid_serial_prefixes_by_name.get(name, self.common_serial_prefix)
 
     def earliest_valid_issue_time(self, name: str) -> int:
         """Return the Unix time before which client certificates for the common name `name` must not have been issued,
@@ -71,7 +78,7 @@ class RevokedClientCertificates:
         )
 
     def _was_issued_before_revocation(self, client: ConnectionTlsProperties) -> bool:
-        if prefix := self.valid_serial_prefixes_by_name.get(client.name):
+        if prefix := self.get_valid_serial_prefix(client.name):
             return client.certificate_serial_number >> CERTIFICATE_SERIAL_RANDOM_BITS != prefix
         return client.certificate_valid_from + CLOCK_SKEW_MAX.total_seconds() < self.earliest_valid_issue_time(
             client.name

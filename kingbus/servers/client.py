@@ -117,6 +117,8 @@ def open_mysql_connection(
             defer_connect=True,
         )
         enable_connection_tls(cast("Parts", connection), tls, context)
+        if isinstance(address, Address) and not policy.requires_tls:
+            connection.check_clear_text = lambda: policy.check_clear_text(str(address))
         try:
             connection.connect()
         except pymysql.err.MySQLError as error:

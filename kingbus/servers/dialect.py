@@ -2,7 +2,7 @@
 REPLICA or START SLAVE.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -26,6 +26,7 @@ _CLONE_PLUGIN_SINCE_VERSION: Final = (8, 0, 17)
 _SET_PERSIST_SINCE_VERSION: Final = (8,)
 _DEFAULT_SERVER_VERSION: Final = (8, 4, 0)
 _CHANNELS_SINCE_VERSION: Final = (5, 7)
+_TLS_1_2_SINCE_VERSION: Final = (5, 7)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -129,6 +130,14 @@ class ReplicationSqlDialect:
         if not self.is_mariadb and self.version >= _CACHING_SHA2_SINCE_VERSION:
             options["GET_PUBLIC_KEY"] = "1"
         return options
+
+    def can_use_listener_tls(self, certificate_files: Collection[str | None]) -> bool:
+        """Tell whether a listener offers this server TLS. `certificate_files` has the file of its certificate, if any.
+
+        MySQL 5.6 needs TLS 1.0 or 1.1, which come only with the certificate that has no file.
+        """
+        is_old = not self.is_mariadb and self.version < _TLS_1_2_SINCE_VERSION
+        return bool(certificate_files) and not (is_old and any(certificate_files))
 
     def change_source(self, options: Mapping[str, str]) -> str:
         """Build a CHANGE REPLICATION SOURCE (or CHANGE MASTER) statement for the default channel.

@@ -14,7 +14,7 @@ from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.certificate_files import CertificateError, read_ca_bundle
 from kingbus.servers.errors import CR_SSL_CONNECTION_ERROR, ServerRefusedError
 from kingbus.servers.wire.driver import create_bare_tls_context
-from kingbus.servers.wire.driver_errors import advise_on_wrong_host
+from kingbus.servers.wire.driver_errors import LOST_TLS_HINT, advise_on_wrong_host
 
 _TARGET_TLS_HINT: Final = (
     "Check the server's certificate, and --target-tls and --target-tls-ca (or KINGBUS_TARGET_TLS "
@@ -44,6 +44,8 @@ class LoginPolicy:
     tls_mode: str = "preferred"
     ca_file: Path | None = None
     check_address_approved: Callable[[str], None] = lambda _address: None
+    find_tls_source: Callable[[], str] = str
+    """Returns the address of the source if the cluster knows it to have used TLS. Only called if a server has none."""
 
     @property
     def tls_options(self) -> TlsOptions:
@@ -72,6 +74,14 @@ class LoginPolicy:
                 message = f"no certificate can be verified: {error}"
                 raise CertificateRefusedError(message, hint=_TARGET_TLS_HINT) from None
         return context
+
+    def check_clear_text(self, address: str) -> None:
+        """Raise CertificateRefusedError if this server, which offers no TLS, is a source that has used it."""
+        if address.lower() == self.find_tls_source().lower():
+            raise CertificateRefusedError(
+                f"{address} was not sent the password, because it has used TLS before, and does not offer it now",
+                hint=LOST_TLS_HINT,
+            )
 
     def raise_if_tls_refused(self, address: str, error: Exception) -> None:
         """Raise CertificateRefusedError if PyMySQL could not connect because the server does not meet this policy's TLS

@@ -108,6 +108,7 @@ _SETTING_VARIABLES: Final = (
     *BINLOG_FILTER_NAMES,
     "log_bin_compress",
     "gtid_mode",
+    "require_secure_transport",
     *LOG_REPLICA_UPDATES_NAMES,
     *expiry.BINLOG_RETENTION_VARIABLES,
     *_SEMI_SYNC_ENABLED_VARIABLES,

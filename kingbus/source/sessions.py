@@ -118,6 +118,7 @@ from kingbus.state.places import find_next_range
 from kingbus.state.promotion import get_unfinished_promotion
 from kingbus.state.records import MIN_VERSION_FOR_RECEIVE_TIMES
 from kingbus.state.restored_position import build_restored_variable
+from kingbus.state.secure_transport import inherit_secure_transport
 from kingbus.tasks import race
 
 _log = log.get_logger("receiver")
@@ -612,6 +613,8 @@ class ReplicationSessionRunner:
         kept |= get_measure_of(info, known).to_variables()
         kept |= build_restored_variable(known, self._relay.state.executed, info.applied)
         kept |= get_stored_filters(info, known)
+        is_same_server = known is not None and known.source_uuid == info.server_uuid.lower()
+        kept |= inherit_secure_transport(info.variables, known, is_same_server=is_same_server)
         # If an operator has just selected this server as the source, discard the stored information about the previous
         # source's replication group, and use this server's group instead.
         choice = self._records.choice(config)

@@ -8,6 +8,7 @@
 | `fast_path_batches` | the usual event batch, checked and applied in one pass |
 | `sessions`, `divergence` | sessions of the receiver, accepted gaps, sources that lost history |
 | `choice`, `promotion` | who the source is, whom it has replaced, and who is to replace it |
+| `secure_transport` | where the source's TLS rules out clear text |
 | `hosting` | whether a provider runs the source |
 | `leftovers` | what promotions have left undone |
 | `failover_obstacles` | what keeps a guard from replacing the source |

@@ -217,6 +217,8 @@ def _min_version_for_command_type(command: Command) -> int:
             return 6
         case "cluster_key":
             key = command.cluster_key
+            if key.serial_prefix:
+                return 21
             if any(each.serial_prefix for each in key.revoked):
                 return 11
             if key.revoked or key.issued:

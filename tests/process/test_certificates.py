@@ -178,6 +178,18 @@ def test_cluster_issued_client_certificate_authenticates_the_account_it_names(
     assert run("ca revoke ana", *administrator) == (0, "revoked the certificates of /CN=ana\n")
     assert run("source stop", "--cert", ana)[0] == 1
 
+    for number, (changes, holds) in enumerate(
+        (
+            (["user set ana --new-password"], False),
+            (["user set ana --role admin"], True),
+            (["user drop ana", "user create ana --role operate"], False),
+        )
+    ):
+        file = tmp_path / f"ana{number}.pem"
+        for words in (f"ca issue ana --to {file}", *changes):
+            assert run(words, *administrator)[0] == 0
+        assert (run("source stop", "--cert", file)[0] == 0) is holds, changes
+
 
 def test_new_certificate_files_are_loaded_without_a_restart(node: KingbusNode, tmp_path: Path) -> None:
     """A broken or expired one is not: log and status say so, and the old one stays."""

@@ -462,6 +462,8 @@ class GuardViewData(Data):
     is_guarded: bool
     schedule: ScheduleData | None
     guards: list[str]
+    tls_source: str = ""
+    """The source's address if it has used TLS. Commands and guards then do not log in there without TLS."""
     review_revision: int = 0
     instances: list[InstanceData] = []
     semi_sync: bool = False
@@ -892,6 +894,8 @@ class ReplicaSourcesData(Data):
     relayed transactions were first committed.
     """
     nodes: list[SourceNodeData]
+    tls_source: str = ""
+    """The source's address if it has used TLS. Commands and guards then do not log in there without TLS."""
     purged_gtid_set: str = ""
     """The GTID set that a new replica must already have executed, because these transactions are neither in the relay's
     binlog files nor in the binlog archive.
@@ -975,6 +979,7 @@ class ArchiveData(Data):
     target: str
     serving: bool
     archiving: bool
+    is_encrypted: bool | None = None
     files: int
     files_behind: int | None
     files_missing: int

@@ -171,6 +171,7 @@ class ChannelOperations:
                 raise NotFoundError(f"no such channel: {name}", hint="kingbus channel list")
             if not request.force:
                 await self._require_no_connected_replicas(name, number)
+            await self._users.revoke_certificates({e.name for e in state.users.values() if e.channel == number})
             await self._propose_and_wait(Command(channel_removal=ChannelRecord(number=number, name=name)))
             _log.info("channel removed", channel=name, number=number)
         return self._channel_list_as_json()

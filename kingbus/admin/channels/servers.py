@@ -32,6 +32,7 @@ from kingbus.pb.command_pb2 import Command, ServerConfig
 from kingbus.relay.newest import find_newest_transaction
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.accounts import ANY_HOST
+from kingbus.state.secure_transport import get_tls_source
 
 SET_LISTENER_CONFIG_PATH: Final = "/internal/server"
 
@@ -205,12 +206,13 @@ class ReplicaPortOperations:
         """List the nodes that accept replicas, with the settings that a replica needs to fail over between
         these nodes.
         """
-        properties = self._channel(channel).properties
+        properties, state = self._channel(channel).properties, self._channel(channel).relay.state
         return replies.ReplicaSourcesData(
             group_name=properties.group_name,
             flavor=properties.flavor,
             version=properties.version,
             by_position=properties.gtid_mode != "ON",
+            tls_source=get_tls_source(state.source, state.source_config),
             primary_ids=properties.mariadb_primary_server_ids(),
             purged_gtid_set=properties.gtid_purged(),
             nodes=[

@@ -378,6 +378,7 @@ def describe_archive_status(archive: Archiver) -> replies.ArchiveData:
         target=status.store_location,
         serving=status.serves_replicas,
         archiving=status.is_uploading_node,
+        is_encrypted=status.is_encrypted,
         files=status.files,
         files_behind=status.files_behind,
         files_missing=status.files_missing,

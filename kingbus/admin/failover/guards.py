@@ -54,6 +54,7 @@ from kingbus.state.promotion import (
     get_last_failover_time,
     get_unfinished_promotion,
 )
+from kingbus.state.secure_transport import get_tls_source
 
 TRACKED_GUARDS_MAX: Final = 32
 GUARD_REPORT_EXPIRY_SECONDS: Final = 5.0
@@ -142,6 +143,7 @@ class GuardOperations:
             # maintenance mode, but outside a promotion it changes only the servers in this list.
             awaiting_rejoin=[] if is_paused else list_former_sources_to_rejoin(choice),
             is_guarded=choice.is_guarded,
+            tls_source=get_tls_source(self._relay.state.source, self._relay.state.source_config),
             schedule=views.describe_scheduled_events(choice),
             guards=self.list_guards(),
             review_revision=choice.review.revision,

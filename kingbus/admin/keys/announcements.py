@@ -2,6 +2,8 @@
 certificates.
 """
 
+import secrets
+
 from kingbus.admin.common.proposals import propose
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, PeerTls, ServerCertificate
@@ -22,7 +24,12 @@ class KeyAndCertificateAnnouncer:
         """Write the id of the cluster's encryption key, and a value for verifying that key, to the Raft log. If several
         nodes propose a key, the first entry wins.
         """
-        await self._propose_and_wait(Command(cluster_key=secret.announce()))
+        key, source = secret.announce(), self._relays.state.source
+        if source is not None and not source.member_id:
+            # The log was restored from an archive. The lost cluster may have had the same key, and so the same
+            # authority, but nobody knows what it had revoked. So none of its client certificates holds.
+            key.serial_prefix = secrets.randbits(63) + 1
+        await self._propose_and_wait(Command(cluster_key=key))
 
     async def announce_certificate(self, made: ServerCertificate) -> None:
         """Write to the Raft log the TLS certificate that all nodes present to replicas. If several nodes propose a

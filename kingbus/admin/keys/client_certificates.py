@@ -48,7 +48,7 @@ def issue_client_certificate(
     now = datetime.now(UTC)
     until = now + timedelta(seconds=request.ttl)
     issued = max(now, datetime.fromtimestamp(revoked.earliest_valid_issue_time(request.name), UTC))
-    prefix = revoked.valid_serial_prefixes_by_name.get(request.name, 0)
+    prefix = revoked.get_valid_serial_prefix(request.name)
     certificate = authority.issue_client_certificate(request.name, key, now=issued, until=until, serial_prefix=prefix)
     return replies.IssuedCertificateData(
         name=request.name, certificate=certificate, expires=schema.time_text(until.timestamp()) or ""

@@ -12,7 +12,7 @@ import hashlib
 import secrets
 import ssl
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 import trio
@@ -228,6 +228,7 @@ class KeyRotationOperations:
             change.former_authorities.extend(announced.former_authorities)
             change.revoked.extend(announced.revoked)
             change.issued.extend(announced.issued)
+            change.serial_prefix = announced.serial_prefix
             await self._propose_key_record(change)
             _log.info("changing the cluster key", key_id=key.key_id, former=former.key_id)
             return self._rotated_key_reply(change)
@@ -356,6 +357,12 @@ class KeyRotationOperations:
             await self._propose_key_record(announced)
             _log.info("client certificates were revoked", name=request.name)
             return [each.model_dump() for each in list_client_certificates(announced)]
+
+    async def revoke_if_issued(self, names: Collection[str]) -> None:
+        """Revoke the certificates of those names that have any."""
+        announced = self._relays.state.cluster_key
+        for name in [each.name for each in announced.issued if each.name in names] if announced else ():
+            await self.revoke(schema.RevokeCertificate(name=name, force=True))
 
     def _build_revocation(self, name: str) -> RevokedCertificates:
         members = [member.id for member in self._node.cluster]

@@ -4,7 +4,7 @@ Nothing is changed.
 The node that receives the request reads its own log and the archive.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from operator import itemgetter
 from typing import Annotated, Final, Self
@@ -54,6 +54,7 @@ from kingbus.search.stop_position import (
     find_recovery_stop_position,
 )
 from kingbus.search.whole_log import open_log_with_archive
+from kingbus.security.reloaded_files import CertificateState
 from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.state.choice import decode_optional_gtid_set, select_gtids_written_by
 from kingbus.state.copies import select_needless_gtids
@@ -218,7 +219,12 @@ class RecoveryPlanData(Data):
 
 
 async def build_recovery_plan(
-    channel: Channel, request: PlanRecovery, *, addresses: Sequence[str], received_until: float | None
+    channel: Channel,
+    request: PlanRecovery,
+    *,
+    addresses: Sequence[str],
+    certificates: Iterable[CertificateState],
+    received_until: float | None,
 ) -> RecoveryPlanData:
     """Plan a point-in-time recovery, which rolls a backup forward to the requested transaction or time.
 
@@ -260,10 +266,10 @@ async def build_recovery_plan(
     earlier = state.gtids_possibly_skipped_in_restore.intersect(end.executed).subtract(backup).subtract(omitted)
     statements, node = list[str](), request.listener or next(iter(addresses), "")
     if not made.missing and only is None and (stops or not left_out):
+        dialect = ReplicationSqlDialect.from_flavor_and_version(state.flavor, source.source_version if source else "")
         statements = build_manual_recovery_sql(
-            ReplicationSqlDialect.from_flavor_and_version(
-                state.flavor, source.source_version if source is not None else ""
-            ),
+            dialect,
+            tls=dialect.can_use_listener_tls([e.file for e in certificates if e.certificate_purpose == "server"]),
             start=made.start,
             end=end.executed,
             stops=stops,

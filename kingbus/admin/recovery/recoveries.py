@@ -12,7 +12,7 @@ lease has expired. See `daemon/recoveries.py`.
 import contextlib
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import lru_cache
 from typing import Final
 
@@ -51,6 +51,7 @@ from kingbus.replicas.nodes.source_nodes import iter_listener_addresses
 from kingbus.search.question import transactions
 from kingbus.search.stop_position import RecoveryEndAtTime, find_end_at_time, find_recovery_stop_position
 from kingbus.search.whole_log import open_log_with_archive
+from kingbus.security.reloaded_files import CertificateState
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.recoveries import iter_recovery_users
 from kingbus.state.relay_state import RelayState
@@ -163,7 +164,9 @@ class RecoveryOperations:
         channel: Callable[[str], Channel],
         forward: Forward,
         sources: SourceStatus,
+        certificates: Callable[[], Iterable[CertificateState]],
     ) -> None:
+        self._certificates = certificates
         self._node = node
         self._relays = relays
         self._channel = channel
@@ -198,6 +201,7 @@ class RecoveryOperations:
             channel,
             request,
             addresses=addresses(channel.relay.state, self._node, self._relays.state),
+            certificates=self._certificates(),
             received_until=received_until,
         )
 

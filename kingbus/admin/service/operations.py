@@ -185,7 +185,9 @@ class AdminOperationRegistry:
         )
         self.stop_turns = StopTurns(node=node, transport=transport)
         self.servers = ListenerConfigStore(node=node, relays=relays, forward=forward)
-        user_records = LeaderUserStore(node=node, relays=relays, keys=keys, audit=self.audit)
+        user_records = LeaderUserStore(
+            node=node, relays=relays, keys=keys, audit=self.audit, revoke_certificates=rotation.revoke_if_issued
+        )
         rotation.resealers.append(user_records.reencrypt_source_passwords)
         self.users = UserOperations(
             node=node,
@@ -244,7 +246,12 @@ class AdminOperationRegistry:
             ask_ports=services.probe_admin_ports,
         )
         self.recoveries = RecoveryOperations(
-            node=node, relays=relays, channel=channel, forward=forward, sources=self.sources
+            node=node,
+            relays=relays,
+            channel=channel,
+            forward=forward,
+            sources=self.sources,
+            certificates=health.get_certificate_states,
         )
         self.node = NodeOperations(
             name=name,

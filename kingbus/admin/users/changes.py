@@ -43,6 +43,7 @@ from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.users import capture
 from kingbus.admin.users.plan import (
     build_change_users_request,
+    list_names_losing_certificates,
     node_local_user_names,
     plan_first_admin,
     plan_user_changes,
@@ -129,8 +130,15 @@ class LeaderUserStore:
     """The operations with which the leader validates changes to user accounts and writes them to the Raft log."""
 
     def __init__(
-        self, *, node: RaftDriver, relays: RelayStateMachine, keys: ClusterKeyDistributor, audit: AuditLogWriter
+        self,
+        *,
+        node: RaftDriver,
+        relays: RelayStateMachine,
+        keys: ClusterKeyDistributor,
+        audit: AuditLogWriter,
+        revoke_certificates: Callable[[Collection[str]], Awaitable[None]],
     ) -> None:
+        self.revoke_certificates = revoke_certificates
         self._audit = audit
         self._keys = keys
         self._node = node
@@ -158,6 +166,8 @@ class LeaderUserStore:
                 self.validate_tables_and_queries_as(change.changes.users)
                 if request.queries:
                     self._check_password_key_is_current(change.changes.users[0].queries)
+                # Revoke first, because a repeated request would no longer find a dropped user.
+                await self.revoke_certificates(list_names_losing_certificates(self._relays.state.users, change.changes))
                 await propose(self._node, self._relays.state, Command(user_changes=change.changes))
                 _log.info("users changed", action=request.action, users=",".join(request.names))
         for user in change.changes.users if change.changes is not None else ():

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kingbus.accounts.hosts import InvalidAccountHostError
-from kingbus.accounts.users import ADMIN, RelayUserAccount, user_from_stored_record
+from kingbus.accounts.users import ADMIN, REPLICATION, RelayUserAccount, user_from_stored_record
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
 from kingbus.admin.users.capture import apply_tables_and_queries_as, has_tables_or_queries_as
@@ -62,6 +62,23 @@ def plan_user_changes(state: RelayState, order: schema.ChangeUsers) -> PlannedUs
     if order.action == "revoke":
         missing += same
     return PlannedUserChange(changes=UserChanges(users=changed) if changed else None, skipped_account_keys=missing)
+
+
+def list_names_losing_certificates(users: Mapping[str, User], changes: UserChanges) -> set[str]:
+    """Name the users whose certificates must not outlast `changes`.
+
+    These are the dropped ones, and those that lose a password for which a certificate stands in at the admin API.
+    """
+    names = {users[key].name for key in changes.dropped if key in users}
+    for changed in changes.users:
+        if (stored := users.get(get_user_account_key(changed))) is None:
+            continue
+        old, new = user_from_stored_record(stored), user_from_stored_record(changed)
+        passwords = [replace(old, retained=None), *filter(None, [old.retained])]
+        stands_in = any(e.rights - {REPLICATION} and not e.require.needs_client_certificate for e in (old, new))
+        if stands_in and not all(new.shares_any_password_with(each) for each in passwords):
+            names.add(old.name)
+    return names
 
 
 def plan_first_admin(state: RelayState, user: User) -> UserChanges:

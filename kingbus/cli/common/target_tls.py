@@ -3,7 +3,10 @@
 The options are added to these commands automatically, so that none of them can lack the options.
 """
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -15,10 +18,12 @@ from kingbus.cli.common.trust import (
     make_value_storing_option_factory,
     read_ca_certificates,
 )
+from kingbus.errors import KingbusError
 
 if TYPE_CHECKING:
     from kingbus.servers.login_policy import LoginPolicy
 
+_REPLY_SECONDS_MAX: Final = 2.0
 _TARGET_TLS_MODES: Final = ("preferred", "required", "verify-ca", "verify-identity")
 
 
@@ -28,6 +33,8 @@ class _TargetTlsOptions:
 
     target_tls: str | None = None
     target_tls_ca: str | Path | None = None
+    parameters: Mapping[str, Any] = field(default_factory=dict)
+    """The command's other parameters, which name its cluster and channel."""
 
 
 _current_tls_options = _TargetTlsOptions()
@@ -35,12 +42,19 @@ _recording_option = make_value_storing_option_factory(_current_tls_options)
 _option_template_app = typer.Typer(add_completion=False)
 
 
+def _record_mode(context: typer.Context, value: str | None) -> str | None:
+    _current_tls_options.target_tls, _current_tls_options.parameters = value, context.params
+    return value
+
+
 @_option_template_app.command()
 def _options(
     target_tls: Annotated[
         str | None,
-        _recording_option(
+        typer.Option(
             "--target-tls",
+            callback=_record_mode,
+            expose_value=False,
             envvar="KINGBUS_TARGET_TLS",
             metavar="MODE",
             help="TLS towards the database servers: preferred (the default), required, verify-ca or verify-identity.",
@@ -94,4 +108,17 @@ def build_database_login_tls_policy() -> LoginPolicy:
         if not mode.startswith("verify"):
             raise UsageError(f"--target-tls {mode} would not use --target-tls-ca")
         read_ca_certificates(ca, "--target-tls-ca")
-    return LoginPolicy(tls_mode=mode, ca_file=ca)
+    ask = cache(partial(_ask_for_tls_source, _current_tls_options.parameters))
+    return LoginPolicy(tls_mode=mode, ca_file=ca, find_tls_source=ask)
+
+
+def _ask_for_tls_source(parameters: Mapping[str, Any]) -> str:
+    """Return "" if no member answers, because the emergency exit must work without the cluster."""
+    from kingbus.cli.common.connection import create_admin_client
+
+    if admin := parameters.get("admin"):
+        token_file = Path(file) if (file := parameters.get("token_file")) else None
+        with suppress(KingbusError), create_admin_client(admin, token_file) as api:
+            found = api.get_binlog_server_nodes(channel=parameters.get("channel") or "", seconds=_REPLY_SECONDS_MAX)
+            return found.get("tls_source", "")
+    return ""

@@ -58,7 +58,7 @@ def begin(
     target_password_file: TargetPasswordFileOption = None,
     unchecked: Annotated[bool, typer.Option("--unchecked", help="Allow --only without --target.")] = False,
     tls: Annotated[
-        bool, typer.Option("--tls", help="Print statements that connect with TLS, for nodes that require it.")
+        bool, typer.Option("--tls", help="Print statements with TLS, even if the node does not seem to offer it.")
     ] = False,
     channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
@@ -124,6 +124,9 @@ def begin(
                 reject_unexplained_gtid_gaps(api, server, status, start, channel)
         source = api.get_binlog_server_nodes(channel=channel)
         dialect = ReplicationSqlDialect.from_flavor_and_version(source["flavor"], source["version"])
+        from kingbus.procedures.shared.listener_tls import is_tls_offered
+
+        tls = tls or is_tls_offered(api, dialect)
         if left_out := omitted.find_gtids_to_omit(api, channel, end):
             end["without"] = encode_gtids_for_request(left_out)
             warnings += skipped_transaction_warnings(plan_with({"backup_gtids": ""}))

@@ -94,6 +94,7 @@ def apply(
         nodes = connection.connect(
             stack, site, folder, ca=ca, keys=pending.keys if pending else None, token_file=token_file
         )
+        operator = connection.with_source_tls(operator, nodes)
         work = context.Context(site, nodes, operator, _say, feature, folder, pending, command, excluded)
         runner.plan(work)
         state, plan = work.state, work.plan

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -89,6 +90,15 @@ def with_site_tls(operator: OperatorAccount, site: Site, ca: Path) -> OperatorAc
         return operator
     policy = LoginPolicy(tls_mode=site.target_tls, ca_file=ca if site.target_tls.startswith("verify") else None)
     return replace(operator, login_policy=policy)
+
+
+def with_source_tls(operator: OperatorAccount, nodes: SiteNodes) -> OperatorAccount:
+    """Let the site's nodes say whether the source has used TLS."""
+
+    def ask() -> str:
+        return nodes.api.get_binlog_server_nodes().get("tls_source", "")
+
+    return replace(operator, login_policy=replace(operator.login_policy, find_tls_source=cache(ask)))
 
 
 def store_login(nodes: SiteNodes, authorities: str) -> Path:

@@ -102,6 +102,7 @@ def update(
         )
         ca = given.ca and read_ca_certificates(_write_temporary(stack, "ca.pem", given.ca), "the site's CA")
         nodes = connection.connect(stack, given.site, folder, ca=ca, keys=given.keys, token_file=token_file)
+        operator = connection.with_source_tls(operator, nodes)
         work = Update(folder, saved, wishes, nodes, operator)
         with changing_nothing():
             done = read_patiently(nodes, lambda _: work.build(given))

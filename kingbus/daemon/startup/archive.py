@@ -155,6 +155,7 @@ class ArchiveComponents:
             leads=view.leads,
             compression=archive.compression,
             serving=archive.serve,
+            is_encrypted=archive.encrypt is not None,
             open_every=archive.open_every,
             quiet_at=quiet_at,
             hangs=hangs,

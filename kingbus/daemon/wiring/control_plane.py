@@ -7,6 +7,7 @@ from itertools import chain
 
 from kingbus import __version__
 from kingbus.admin.api.schema import member_id_text
+from kingbus.admin.channels.postponed_tls import end_postponements
 from kingbus.admin.failover.reach import PROBE_RPC_METHOD as REACH_METHOD
 from kingbus.admin.files.member_storage import STORAGE_RPC_METHOD
 from kingbus.admin.files.storage import RaftLogInspectionOperations
@@ -155,6 +156,12 @@ class ControlPlane:
             repairs=retention.repairs.pop_reported_repairs,
             examiner=self.operations.examiner,
             clock=partial(read_voters_time, node),
+        )
+        self.end_postponed_tls = partial(
+            end_postponements,
+            node,
+            lambda: {name: each.relay.state for name, each in channels.channels_by_name().items()},
+            self.operations.cluster_status.ask,
         )
         self.problem_gauge = HealthMetricsExporter(self.operations.examiner)
         self.gauges = ScrapeTimeGauges(

@@ -120,7 +120,7 @@ class RelayLoginTest:
         taken = {each.address: each for each in facts.links if each.name != PROBE_CHANNEL}
         taken = taken if facts.dialect.is_mariadb else {}
         borrowed = "" if facts.has_one_channel else None
-        first, *later = ([] if link or tls else self._relay.list_tls_choices(self._relay.state())) or [tls]
+        first, *later = self._list_tls_choices(facts, link, tls)
         with self._test_credentials(facts) as login, pause_semi_sync_io_threads(server, but=borrowed):
             for node in self.list_relay_addresses(facts.server_id):
                 route = RelayEndpoint(node_address=node, tls_settings=first)
@@ -128,10 +128,7 @@ class RelayLoginTest:
                     if link is not None and other.name == link.name and self._is_channel_connected_to_relay(link, tls):
                         # Skip the test login, because the server's replication channel already connects to this relay
                         # node, and a failed change can be rolled back.
-                        return RelayEndpoint(
-                            node_address=node,
-                            tls_settings={"SSL": "1", **tls} if link.is_refused_for_missing_tls else tls,
-                        )
+                        return route
                     why = other.receive_error or "one of its channels uses that address already"
                     failures.append(f"{node}: {why}")
                     continue
@@ -141,9 +138,6 @@ class RelayLoginTest:
                         warning = replica_tls.warn_of_missing_certificate(facts.address, str(status.receive_error))
                         route = RelayEndpoint(node_address=node, tls_settings=choice, tls_warning=warning)
                         status = self._try_relay_login(server, facts, link, route, login)
-                if status.is_refused_for_missing_tls and not tls:
-                    route = RelayEndpoint(node_address=node, tls_settings={"SSL": "1"})
-                    status = self._try_relay_login(server, facts, link, route, login)
                 if not (failure := self._describe_login_failure(facts, status)):
                     return route
                 failures.append(f"{node}: {failure}")
@@ -151,6 +145,15 @@ class RelayLoginTest:
         if error.is_about_tls and not (link or tls):
             error.hint = replica_tls.advise_on_authority(first) or error.hint
         raise error
+
+    def _list_tls_choices(
+        self, facts: DatabaseServerFacts, link: ReplicaStatus | None, tls: Mapping[str, str]
+    ) -> list[replica_tls.TlsSettings]:
+        if tls or (link is not None and link.tls):
+            return [tls]
+        if link is None:
+            return self._relay.list_tls_choices(self._relay.state(), facts.dialect) or [tls]
+        return [replica_tls.FROM_CLEAR_TEXT if self._relay.is_tls_offered(facts.dialect) else tls]
 
     def _is_channel_connected_to_relay(self, link: ReplicaStatus, tls: Mapping[str, str]) -> bool:
         if link.has_tls_failed and tls:

@@ -820,9 +820,7 @@ class Promotion:
         self._attachments += 1
         entry = self._relay.instances(observed.relay).get(self._to)
         tls = (
-            candidate_tls_settings(observed)
-            or (entry and entry.get("tls"))
-            or any(e.is_refused_for_missing_tls for e in links)
+            candidate_tls_settings(observed) or (entry and entry.get("tls")) or self._relay.is_tls_offered(new.dialect)
         )
         # The candidate probably has the same name servers as this machine. If they fail, give it the node's IP address,
         # unless it needs the name to verify the node's certificate.

@@ -37,6 +37,7 @@ from kingbus.procedures.recovery.target_status import (
     RestoredServerStatus,
 )
 from kingbus.procedures.recovery.verification import RecoveryVerifier
+from kingbus.procedures.shared.listener_tls import is_tls_offered
 from kingbus.recovery.left_out import (
     compress_gtid_text,
     decode_gtids_from_request,
@@ -84,8 +85,6 @@ class PointInTimeRecovery:
         self._shown = shown
         self._settings: Mapping[str, int] = {}
         """The global variables that the recovery changes on the server, with their temporary values."""
-        self._tls = False
-        """Whether the relay nodes require the restored server to replicate over TLS."""
         self._in_memory: Sequence[QualifiedTableName] = ()
         self._users: set[str] = set()
         """The temporary replication users that this recovery has created on the relay, and deletes when it finishes."""
@@ -368,7 +367,7 @@ class PointInTimeRecovery:
             position=recovery["end"]["position"],
             gtids_to_skip=left_out or GtidSet(),
             gtids_to_skip_at_end=passed or GtidSet(),
-            tls=self._tls,
+            tls=is_tls_offered(self._api, self._target.dialect),
             has_table_filter=bool(self.planner.only),
             memory_tables=self._in_memory,
         )
@@ -409,10 +408,7 @@ class PointInTimeRecovery:
                             f"nothing was applied for {seconds} s during the recovery; the "
                             f"restored server's replication status is: {why}"
                         )
-                    if steps.was_refused_for_missing_tls(stage, replication):
-                        self._tls, stage = True, replace(stage, tls=True)
-                        step = NextRecoveryStep.ATTACH
-                    elif why := nodes.switch_node_if_unreachable(replication, now=time.monotonic()):
+                    if why := nodes.switch_node_if_unreachable(replication, now=time.monotonic()):
                         self._report(f"{why}; trying {nodes.current_address}")
                         step = NextRecoveryStep.ATTACH
                 starts = 0 if step is NextRecoveryStep.WAIT else starts + (step is NextRecoveryStep.START)

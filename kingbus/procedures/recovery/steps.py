@@ -132,11 +132,6 @@ def _require_replication_can_continue(
         )
 
 
-def was_refused_for_missing_tls(stage: RecoveryReplicationStage, replication: ReplicaStatus) -> bool:
-    """Tell whether the relay node refused the restored server's connection because the connection did not use TLS."""
-    return not stage.tls and replication.is_refused_for_missing_tls
-
-
 def compute_recovery_settings(dialect: ReplicationSqlDialect, own: Mapping[str, int]) -> dict[str, int]:
     """Return the server variables that must change during a recovery (more parallel replication workers, a shorter
     network timeout), with their new values. `own` has the restored server's current values.
@@ -170,7 +165,7 @@ def replication_setup_statements(
         # Configure replication without a password until the unwanted GTIDs have been skipped. A server that restarts
         # now starts replicating by itself, and the failing login keeps it from receiving those transactions. A repeated
         # command finds this configuration, and continues.
-        statements.append(dialect.attach(node.host, node.port, stage.user, ""))
+        statements.append(dialect.attach(node.host, node.port, stage.user, "", tls=stage.tls))
         for gtid in iter_gtid_strings(left_out):
             statements += dialect.skip_transaction_statements(gtid)
     attach = dialect.attach(node.host, node.port, stage.user, stage.password, tls=stage.tls)

@@ -117,7 +117,7 @@ class RelayReplicationSetup:
             and relay_users.is_generated_replica_user(kept.replica_status.user, state.server_id)
         )
         lacks_tls = (points and not self.tls) or (is_unfinished and not (entry.tls or tls))
-        if lacks_tls and (choices := self._relay.list_tls_choices(relay)):
+        if lacks_tls and (choices := self._relay.list_tls_choices(relay, state.dialect)):
             # Try each twice, because a node that stops during the handshake causes the same error.
             self.tls, *self._later_tls = (each for each in choices for _ in range(2))
             points = True

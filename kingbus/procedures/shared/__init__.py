@@ -13,5 +13,6 @@ is switched off. `relay`, `next_source`, `record`, `recorded_servers` and `sight
 `package_upgrade` recognizes a run of `mariadb-upgrade`.
 `place_search` repeats a request while a relay without GTIDs looks for its place.
 `logins` decides which of those users go with a server or are borrowed, from what `login_survey` reads.
-`replica_tls` chooses a new channel's TLS settings, and `setup_site` recognizes a site that `kingbus setup` has built.
+`replica_tls` and `listener_tls` choose a new channel's TLS settings, and
+`setup_site` recognizes a site that `kingbus setup` has built.
 """

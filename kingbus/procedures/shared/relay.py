@@ -27,12 +27,13 @@ from kingbus.net import resolver
 from kingbus.procedures.channel import attachment
 from kingbus.procedures.loop import PollingLoop
 from kingbus.procedures.member import ClusterConnection
-from kingbus.procedures.shared import relay_users, replica_tls, setup_site, sightings
+from kingbus.procedures.shared import listener_tls, relay_users, replica_tls, setup_site, sightings
 from kingbus.procedures.shared.next_source import HTTP_STATUS_CONFLICT, FailoverRequest
 from kingbus.procedures.shared.node_load import count_other_replicas
 from kingbus.procedures.shared.observations import PromotionError, RelayState
 from kingbus.procedures.shared.read_only import is_read_only_by_operator
 from kingbus.procedures.shared.record import parse_promotion_record
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.server import AdminServerConnection
@@ -109,17 +110,15 @@ class PromotionRelayClient:
         rows = self._member.api.get_instances(compare=False, channel=self._channel)
         return {row["address"]: row for row in rows}
 
-    def list_tls_choices(self, relay: RelayState) -> list[replica_tls.TlsSettings]:
+    def list_tls_choices(self, relay: RelayState, dialect: ReplicationSqlDialect) -> list[replica_tls.TlsSettings]:
         """List the TLS settings to try for a server that has none on record."""
         recorded = [row.get("tls") or {} for row in self.instances(relay).values()]
-        return replica_tls.list_choices(recorded, prefers_tls=relay.prefers_tls, is_offered=self._is_tls_offered())
+        return replica_tls.list_choices(
+            recorded, prefers_tls=relay.prefers_tls, is_offered=self.is_tls_offered(dialect)
+        )
 
-    def _is_tls_offered(self) -> bool:
-        """Ask the admin API whether the listeners have TLS. A failed handshake does not prove that they lack it."""
-        with suppress(AdminApiError):
-            found = self._member.api.get_status(seconds=API_REQUEST_SECONDS_MAX).get("certificates")
-            return found is None or any(each["use"] == "server" for each in found)
-        return True
+    def is_tls_offered(self, dialect: ReplicationSqlDialect) -> bool:
+        return listener_tls.is_tls_offered(self._member.api, dialect)
 
     def report_start_and_check_row_loss(self, server: AdminServerConnection, facts: DatabaseServerFacts) -> str:
         """Report a source's start time and durability settings to the relay. Return why the server may have lost rows

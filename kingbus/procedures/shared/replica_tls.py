@@ -10,10 +10,12 @@ TlsSettings = Mapping[str, str]
 
 _VERIFY: Final = "SSL_VERIFY_SERVER_CERT"
 _ENCRYPTED: Final = {"SSL": "1", _VERIFY: "0"}
+FROM_CLEAR_TEXT: Final = _ENCRYPTED | dict.fromkeys(("SSL_CA", "SSL_CAPATH", "SSL_CERT", "SSL_KEY"), "")
+"""Switches TLS on for a channel that had none. Files that it still names were not in use, and may not fit the relay."""
 
 
 def list_choices(of_others: Iterable[TlsSettings], *, prefers_tls: bool, is_offered: bool = True) -> list[TlsSettings]:
-    """List the settings to try, in order. The list is empty if the site does not use TLS.
+    """List the settings to try, in order. The list is empty if there is no TLS to be had.
 
     All choices encrypt and verify alike, because whoever can break a handshake could otherwise pick a weaker one.
     The second one clears the client certificate of another server, whose files this machine may lack.
@@ -21,8 +23,11 @@ def list_choices(of_others: Iterable[TlsSettings], *, prefers_tls: bool, is_offe
     """
     strictest = max(of_others, key=lambda each: (each.get(_VERIFY) == "1", "SSL_CA" in each, len(each)), default={})
     if not strictest:
+        if not prefers_tls:
+            # Leave it to the server whether it verifies, as MariaDB 11.4 does by default.
+            return [{"SSL": "1"}] if is_offered else []
         # Clear text must be spelled out, because TLS is the default of newer servers.
-        return [_ENCRYPTED | {"SSL": str(int(is_offered))}] if prefers_tls else []
+        return [_ENCRYPTED | {"SSL": str(int(is_offered))}]
     same = {**_ENCRYPTED, **strictest}
     anonymous = {name: "" if name in {"SSL_CERT", "SSL_KEY"} else value for name, value in same.items()}
     return [same] if anonymous == same else [same, anonymous]

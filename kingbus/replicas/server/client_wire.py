@@ -17,6 +17,7 @@ from kingbus.replicas.server.client_dump import RECEIVE_BUFFER_BYTES
 from kingbus.replicas.server.context import ServerContext
 from kingbus.replicas.wire.compressed_stream import CompressedStream
 from kingbus.replicas.wire.streams import Stream
+from kingbus.state.secure_transport import SECURE_TRANSPORT_KEY, SecureTransport
 from kingbus.texts import escape_and_truncate
 
 SERVER_VERSION_CHARACTERS_MAX = 60
@@ -45,13 +46,14 @@ class ClientProtocolStream:
         self.socket = stream.socket
         self.compressed: CompressedStream | None = None
         self.is_sending = False
+        inherits_tls = server.properties.variable(SECURE_TRANSPORT_KEY) == SecureTransport.ON
         self.protocol = ServerConnection(
             server_version=format_handshake_version(server.properties.version),
             thread_id=connection.thread_id,
             salt=auth.make_handshake_salt(secrets.token_bytes(SALT_SIZE)),
             rsa_key=server.rsa_key,
             offer_tls=server.ssl_context is not None,
-            require_tls=server.require_tls,
+            require_tls=server.require_tls or (server.ssl_context is not None and inherits_tls),
             auth_plugin=default_auth_plugin_for(server.properties.flavor),
             offer_newer_forms=not server.forwards_queries_to_source,
         )

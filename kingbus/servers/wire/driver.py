@@ -5,7 +5,7 @@ to a minor version.
 """
 
 import socket
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -119,9 +119,12 @@ class PasswordWithholdingConnection(Connection):
 
     _auth_plugin_name: str
     _secure: bool
+    server_capabilities: int
 
     sets_names = True
     """Whether the login ends with SET NAMES."""
+    check_clear_text: Callable[[], None] | None = None
+    """Called before the login at a server that offers no TLS, and may raise."""
 
     def __init__(self, *, is_trusted: bool, tls_mode: str, **options: Any) -> None:
         self._is_trusted = is_trusted
@@ -146,6 +149,8 @@ class PasswordWithholdingConnection(Connection):
         progress.has_received_server_greeting = True
 
     def _request_authentication(self) -> None:
+        if self.check_clear_text is not None and not self.server_capabilities & CLIENT.SSL:
+            self.check_clear_text()
         # With the plugin sha256_password, the first login packet already carries the actual password, so check now
         # whether the server may have it.
         if self._auth_plugin_name == "sha256_password":

@@ -42,6 +42,11 @@ _HOURLY_LIMIT_BY_RESOURCE: Final = {
 }
 """The resources that error 1226 names. It has the same number for `max_user_connections`."""
 
+LOST_TLS_HINT: Final = (
+    "Give that server a working certificate (ssl_cert, ssl_key), and restart it. A relay that has pulled "
+    "over TLS never falls back to clear text by itself. To let it pull without TLS, run `kingbus source stop`, "
+    "`kingbus source set --tls disabled` and `kingbus source start`."
+)
 _CERTIFICATE_REFUSED_KEYWORDS: Final = ("CERTIFICATE", "UNKNOWN_CA")
 """Parts of the names of OpenSSL's errors for a server that refuses the client's certificate."""
 _TLS_TOO_OLD_KEYWORDS: Final = (
@@ -103,13 +108,7 @@ def translate_pymysql_error(address: str, error: pymysql.err.MySQLError) -> Serv
     if isinstance(cause, ssl.SSLError) and _contains_any_keyword(cause.reason or "", _CERTIFICATE_REFUSED_KEYWORDS):
         return _certificate_refused_error(address, cause.reason or "")
     if code == CR_SSL_CONNECTION_ERROR:
-        return SourceRefusedError(
-            f"{address}: {text} (error {code})",
-            code,
-            hint="Give that server a working certificate (ssl_cert, ssl_key), and restart it. A relay that has pulled "
-            "over TLS never falls back to clear text by itself. To let it pull without TLS, run `kingbus source stop`, "
-            "`kingbus source set --tls disabled` and `kingbus source start`.",
-        )
+        return SourceRefusedError(f"{address}: {text} (error {code})", code, hint=LOST_TLS_HINT)
     if isinstance(cause, TimeoutError):
         return SourceUnreachableError(
             f"{address}: no answer in time from the database server",

@@ -51,6 +51,7 @@ from kingbus.source.monitor.stalls import are_commits_stuck_on_semi_sync
 from kingbus.state.by_position import settings_for_next_connection
 from kingbus.state.command import version_needed
 from kingbus.state.gaps import has_older_transactions
+from kingbus.state.secure_transport import inherit_secure_transport
 
 POLL_SECONDS: Final = 1.0
 """The pause between checks for a new binlog file, and between close polls of the semi-sync and read-only state."""
@@ -426,6 +427,7 @@ class SourceSettingsWatcher:
             known.variables, settings.group, first=config.addresses[0], address=known.source_address
         )
         variables |= settings_for_next_connection(known) | self._measure.to_variables()
+        variables |= inherit_secure_transport(settings.variables, known, is_same_server=True)
         if dict(known.variables) == variables and known.gtid_mode == settings.gtid_mode:
             return
         command = Command(

@@ -1,5 +1,7 @@
 """Accounts that need a certificate of the client, beside those of a MySQL server."""
 
+import json
+import shutil
 import ssl
 import subprocess
 from pathlib import Path
@@ -8,8 +10,9 @@ from typing import Any
 import pymysql
 import pytest
 
+from kingbus.security.secrets import ClusterKeyring
 from tests.support import installations
-from tests.support.cluster import LISTENER_PASSWORD, KingbusNode
+from tests.support.cluster import LISTENER_PASSWORD, KingbusNode, run_kingbus
 from tests.support.installations import Installation
 from tests.support.issued import AUTHORITY, OTHER_AUTHORITY, authority_file, issue, issue_to_client
 from tests.support.scenes.sql_prompt import OPERATOR, answer, operator_at
@@ -139,6 +142,48 @@ def test_clients_log_in_with_certificates_issued_by_the_cluster(
         what="the replica to be refused",
         explain=replica.replica_status,
     )
+
+
+@pytest.mark.thorough
+def test_no_certificate_outlasts_a_restore_or_a_dropped_user(world: World, modern: Installation) -> None:
+    key, archive = world.directory / "cluster.key", world.directory / "archive"
+    ClusterKeyring.generate_random_key().store(key)
+    archive.mkdir()
+    source, cluster = world.relayed(modern, count=1, cluster_key_file=str(key), archive={"to": str(archive)})
+    (node,) = cluster.nodes
+    create = "CREATE USER app IDENTIFIED BY 'x' REQUIRE X509"
+
+    def run(*statements: str) -> None:
+        with operator_at(node) as operator:
+            for statement in statements:
+                assert answer(operator, statement) == ([], [])
+
+    def issued(name: str) -> Path:
+        node.command("ca", "issue", "app", "--to", str(file := world.directory / name)).check_returncode()
+        return file
+
+    def is_let_in(file: Path) -> bool:
+        return asked((*installations.tool("mysql"), "--ssl-mode=REQUIRED"), node, file) == "app@%"
+
+    old = issued("old.pem")
+    run(create)
+    wait_for(lambda: is_let_in(old), what="the certificate to count")
+    source.execute("FLUSH BINARY LOGS")
+    wait_for(lambda: node.get("/archive")["files"], what="a file to be archived")
+    node.kill9()
+    shutil.rmtree(node.data_dir)
+    run_kingbus("storage", "restore", "--from", str(archive), "--config", str(node.config_file)).check_returncode()
+    node.start()
+    cluster.start_listeners()
+    new = issued("new.pem")
+    run(create)
+    wait_for(lambda: is_let_in(new), what="a new certificate to count")
+    wait_for(lambda: not is_let_in(old), what="the lost cluster's certificate to be refused", seconds=5)
+
+    run("ALTER USER app IDENTIFIED BY 'y'", "ALTER USER app IDENTIFIED BY 'x'")
+    assert json.loads(node.command("ca", "revoked", "--json").stdout) == [], "this account needs both"
+    run("DROP USER app", create)
+    wait_for(lambda: not is_let_in(new), what="the dropped user's certificate to be refused", seconds=5)
 
 
 def asked(client: tuple[str, ...], node: KingbusNode, file: Path | None) -> str:

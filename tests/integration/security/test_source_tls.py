@@ -2,10 +2,11 @@
 
 import json
 
+import pymysql
 import pytest
 
 from tests.support.installations import Installation
-from tests.support.servers import MySQLServer
+from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -28,6 +29,19 @@ def test_a_source_that_has_lost_its_tls_is_refused_until_the_advice_is_followed(
     source.execute("CREATE DATABASE encrypted")
     cluster.wait_for_gtids(source.gtid_executed(), source)
     pulled = source.gtid_executed()
+    cluster.start_listeners()
+    (file := world.directory / "password").write_text(ADMIN_PASSWORD)
+    logins = ("--password-file", str(file), "--queries-password-file", str(file))
+    node.command(
+        "user", "create", "cdc", "--role=replication", f"--queries-as={ADMIN_USER}", *logins
+    ).check_returncode()
+
+    def review() -> str:
+        return node.command("source", "review", "--as", ADMIN_USER, "--target-password-file", str(file)).stderr
+
+    def forward() -> None:
+        with pymysql.connect(host="127.0.0.1", port=node.listen_port, user="cdc", password=ADMIN_PASSWORD) as client:
+            client.query("SELECT COUNT(*) FROM mysql.user")
 
     node.stop()
     restart_without_tls(source)
@@ -35,6 +49,9 @@ def test_a_source_that_has_lost_its_tls_is_refused_until_the_advice_is_followed(
     node.start()
     wait_for(lambda: "SSL is required" in str(node.receiver_status()), what="the refusal", explain=cluster.logs)
     assert node.status()["executed_gtid_set"] == pulled
+    assert "has used TLS before" in review()
+    with pytest.raises(pymysql.MySQLError, match="SSL is required"):
+        forward()
 
     advice = " ".join(node.command("status").stdout.split())
     for command in ("source stop", "source set --tls disabled", "source start"):
@@ -43,6 +60,8 @@ def test_a_source_that_has_lost_its_tls_is_refused_until_the_advice_is_followed(
         assert done.returncode == 0, done
     cluster.wait_for_gtids(source.gtid_executed(), source)
     assert node.receiver_status()["is_encrypted"] is False
+    assert review() == ""
+    forward()
 
 
 @pytest.mark.thorough

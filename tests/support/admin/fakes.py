@@ -633,6 +633,7 @@ async def fake_content(file: str, offset: int, size_max: int) -> FakeChunk | Non
 class FakeArchiveStatus:
     store_location: str = "s3://bucket/one/"
     serves_replicas: bool = True
+    is_encrypted: bool = False
     is_uploading_node: bool = False
     files: int = 1
     files_behind: int = 2

@@ -10,7 +10,6 @@ FOUND = {"version": "9.7.4", "flavor": "mysql", "group_name": "g"}
 
 
 def test_replica_statements_include_source_ssl_when_tls_is_requested() -> None:
-    """Only MySQL 9 does by itself, and a user or node may require it."""
     plain, secure = (
         _build_change_source_statements(FOUND, NODES, "repl", "8.4.2", "", tls=tls)[0] for tls in (False, True)
     )

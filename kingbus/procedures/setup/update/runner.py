@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from kingbus import __version__
+from kingbus.api_types import AtRestData
 from kingbus.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
 from kingbus.procedures.candidate_settings import Disputed, list_candidate_warnings
 from kingbus.procedures.readiness.managed import is_run_by_provider
@@ -193,20 +194,27 @@ class Update:
         """Take over what the nodes tell. Also name what has changed, but only a machine has."""
         api, site = self._nodes.api, folder.site
         archive = found["target"] if (found := api.get_archive()) else ""
+        at_rest = self._read_at_rest(site, cluster)
         bundles = {
-            host: takeover.with_running_settings(e, cluster.members, archive) for host, e in folder.bundles.items()
+            host: takeover.with_running_settings(each, cluster.members, archive, at_rest)
+            for host, each in folder.bundles.items()
         }
-        encrypts = bool((at_rest := api.get_status().get("at_rest")) and at_rest["encrypt"] != "none")
+        encrypts = bool(found and found.get("is_encrypted"))
         fitting = {
             host: each
             for host, each in bundles.items()
-            if takeover.has_archive(each, archive) and takeover.is_encrypted(each) >= encrypts
+            if takeover.has_archive(each, archive) and takeover.encrypts_archive(each) >= encrypts
         }
-        unknown = [] if fitting else ["the nodes' archive or encryption"]
+        unknown = [] if fitting else ["the nodes' archive or its encryption"]
         if cluster.is_armed and not (site.former or self._wishes.new_secrets) and self._has_old_logins(site, primary):
             unknown.append("the guards' passwords")
         ca = folder.ca if site.former else takeover.merge_authorities(folder.ca, api.get_authority()["certificate"])
         return replace(folder, bundles=fitting or bundles, ca=ca), unknown
+
+    def _read_at_rest(self, site: Site, cluster: ClusterState) -> list[AtRestData]:
+        running = [each for each in site.nodes if each.name in cluster.members and cluster.members[each.name].is_up]
+        clients = [self._nodes.api, *(self._nodes.client(e) for e in running if e.name not in site.changes.new_nodes)]
+        return [found for each in clients if (found := each.get_status().get("at_rest"))]
 
     def _has_old_logins(self, site: Site, primary: ServerState) -> bool:
         if not self._nodes.accepts(site.guard_admin.token):

@@ -1,11 +1,12 @@
 """Puts into a folder what the operator has changed at the running nodes. No I/O."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from kingbus.api_types import AtRestData
 from kingbus.config import parse_text
 from kingbus.procedures.setup.folder.bundle import NODE_CONFIG, Bundle
 from kingbus.procedures.setup.folder.changes import next_revision
@@ -25,8 +26,13 @@ def merge_authorities(kept: str, running: str) -> str:
     return "".join(each.public_bytes(Encoding.PEM).decode() for each in now)
 
 
-def with_running_settings(bundle: Bundle, members: Mapping[str, Member], archive: str) -> Bundle:
-    """Give a bundle its node's present reserve, and the cluster's `archive` unless that needs secrets."""
+def with_running_settings(
+    bundle: Bundle, members: Mapping[str, Member], archive: str, at_rest: Iterable[AtRestData] = ()
+) -> Bundle:
+    """Give a bundle its node's present reserve, and the cluster's `archive` unless that needs secrets.
+
+    It also encrypts and compresses its log if any of the members does, whose settings are `at_rest`.
+    """
     text = bundle.files[NODE_CONFIG].decode(errors="replace")
     config, keys = parse_text(text), parse_config(text)
     reserve = members[config.name].reserve if config.name in members else 0
@@ -38,6 +44,10 @@ def with_running_settings(bundle: Bundle, members: Mapping[str, Member], archive
         and (not config.archive or config.archive.location.directory)
     ):
         keys["archive"] = (keys.get("archive") or {}) | {"to": archive}
+    for running in at_rest:
+        for name, value in (("encrypt", running["encrypt"]), ("compress", running["compress"])):
+            if value != "none":
+                keys["at-rest"] = (keys.get("at-rest") or {}) | {name: value}
     if keys == parse_config(text):
         return bundle
     files = {**bundle.files, NODE_CONFIG: format_config(keys).encode()}
@@ -50,5 +60,6 @@ def has_archive(bundle: Bundle, archive: str) -> bool:
     return (own.to if own else "").rstrip("/") == archive.rstrip("/")
 
 
-def is_encrypted(bundle: Bundle) -> bool:
-    return parse_text(bundle.files[NODE_CONFIG].decode(errors="replace")).at_rest.encrypt != "none"
+def encrypts_archive(bundle: Bundle) -> bool:
+    archive = parse_text(bundle.files[NODE_CONFIG].decode(errors="replace")).archive
+    return archive is not None and archive.encrypt is not None

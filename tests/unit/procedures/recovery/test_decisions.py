@@ -372,12 +372,8 @@ def test_target_servers_original_settings_are_restored_after_recovery() -> None:
     ]
 
 
-def test_recovery_target_reconnects_with_tls_when_the_node_requires_it() -> None:
-    refused = replace(RUNNING, receives="Connecting", receive_error=ReplicationThreadError(3159, "insecure"))
-    assert steps.was_refused_for_missing_tls(STAGE, refused)
-    assert not steps.was_refused_for_missing_tls(STAGE, RUNNING)
+def test_recovery_target_connects_with_tls_when_the_node_offers_it() -> None:
     stage = replace(STAGE, tls=True)
-    assert not steps.was_refused_for_missing_tls(stage, refused)
     for dialect, word in (
         (ReplicationSqlDialect.from_flavor_and_version("mysql", "8.4.6"), "SOURCE"),
         (MARIADB_10, "MASTER"),

@@ -7,7 +7,8 @@ ENCRYPTED = {"SSL": "1", "SSL_VERIFY_SERVER_CERT": "0"}
 
 
 def test_clear_text_never_follows_tls():
-    assert list_choices([{}], prefers_tls=False) == []
+    assert list_choices([{}], prefers_tls=False) == [{"SSL": "1"}]
+    assert list_choices([{}], prefers_tls=False, is_offered=False) == []
     assert list_choices([{}], prefers_tls=True) == [ENCRYPTED]
     assert list_choices([{}], prefers_tls=True, is_offered=False) == [ENCRYPTED | {"SSL": "0"}]
     assert list_choices([ENCRYPTED], prefers_tls=True, is_offered=False) == [ENCRYPTED]

@@ -166,6 +166,14 @@ def test_proxies_with_different_addresses_check_at_different_addresses():
     assert [replace(FOLDER, proxy=each).generate_proxy() for each in texts] == texts
 
 
+def test_a_bundle_encrypts_its_log_if_any_member_does():
+    plain, sealed = {"encrypt": "none", "compress": "zstd"}, {"encrypt": "cluster-key", "compress": "none"}
+    bundle = takeover.with_running_settings(BUNDLES["db1"], {}, "", [plain, sealed, plain])
+    at_rest = parse_text(bundle.files[NODE_CONFIG].decode()).at_rest
+    assert (at_rest.encrypt, at_rest.compress) == ("cluster-key", "zstd")
+    assert takeover.with_running_settings(bundle, {}, "", [plain]) is bundle
+
+
 def test_reserve_archive_and_authority_follow_the_nodes():
     bundle = takeover.with_running_settings(BUNDLES["db1"], {"db1": Member(name="db1", reserve=9 << 30)}, "/mnt/a")
     config = parse_text(bundle.files[NODE_CONFIG].decode())
