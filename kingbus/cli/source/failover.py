@@ -1,7 +1,6 @@
 """`kingbus source candidates` and `failover`: compare the possible next sources, and switch to one of them."""
 
 import re
-import sys
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -21,6 +20,7 @@ from kingbus.cli.common.options import (
     JsonOutputOption,
     TokenFileOption,
 )
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_json, show_table
 from kingbus.cli.source.logins import (
     build_operator_account,
@@ -38,12 +38,6 @@ from kingbus.texts import add_channel_option_to_commands, quote_shell_word, quot
 if TYPE_CHECKING:
     from kingbus.procedures.promotion.runner import PromotionOptions
 
-EXIT_CODE_NEW_SOURCE_BEHIND = 3
-"""The exit code of `kingbus source failover` if the new source did not catch up within --wait."""
-EXIT_CODE_HOOK_FAILED = 4
-"""The exit code of `kingbus source failover` if the relay replicates from the new source, but the --hook command
-failed.
-"""
 DEFAULT_PROMOTE_WAIT_SECONDS = 120.0
 """How long `kingbus source failover --as` waits for the new source to catch up if --wait is not given."""
 _WARNING_SECONDS_MAX = 2.0
@@ -190,6 +184,13 @@ def failover(
             "--accept-unproven", help="Go on although no transaction of the candidate can be compared with the relay's."
         ),
     ] = False,
+    accept_settings: Annotated[
+        bool,
+        typer.Option(
+            "--accept-settings",
+            help="With --as: go on although the candidate's settings would give statements other results.",
+        ),
+    ] = False,
     attach: Annotated[
         str,
         typer.Option(
@@ -216,7 +217,8 @@ def failover(
     The new source must first have every transaction that the relay has.
 
     Exit code 3 means that the new source was not ready within --wait, or after 10 s without writes, and the source is
-    unchanged. Exit code 4 means that only --hook failed.
+    unchanged. Exit code 4 means that the source has changed, but --hook has failed, or scheduled events, accounts or
+    settings are left to you.
     """
     seconds = parse_duration_option("--wait", wait) if wait else 0.0
     to = spell_as_recorded(to, admin, token_file, channel)
@@ -236,8 +238,8 @@ def failover(
         raise UsageError("--target-password-file and --listener need --as")
     if promote is not None and at:
         raise UsageError(f"--at is for a relay without GTIDs, and {option} needs them")
-    if promote is None and kill_after:
-        raise UsageError("--kill-after needs --as")
+    if promote is None and (kill_after or accept_settings):
+        raise UsageError("--kill-after and --accept-settings need --as")
     if attach and not seconds and promote is None:
         raise UsageError("--attach needs --wait")
     options = None
@@ -258,7 +260,8 @@ def failover(
             "--hook": hook,
         }
         given = [word for name, value in values.items() if value for word in (name, str(value))]
-        options = _warn_before_switch(member, request, options)
+        given += ["--accept-settings"] if accept_settings else []
+        options = _look_before_switch(member, request, options, accepts_settings=accept_settings)
         if options is not None:
             reply = _run_promotion(member, options, given, as_json=as_json)
         else:
@@ -274,23 +277,34 @@ def failover(
             print_stdout(f"pulling from {address}")
             show_notes(reply["notes"], channel)
         status = run_hook(hook, address) if hook else 0
-        # Wait until semi-sync protects commits on the new source only after the hook has run. The hook may redirect the
-        # applications, which should not be delayed.
+        undone = [f"the hook ended with exit code {status}"] if status else []
+        # This comes after the hook, which may redirect the applications, and should not be delayed.
         if options is not None:
-            from kingbus.procedures.shared.relay import wait_for_commit_safety_record
-
-            show_notes(wait_for_commit_safety_record(member, channel), channel)
-    if status:
-        print_stderr(f"kingbus: the relay pulls from {address}, but the hook ended with exit code {status}")
-        raise typer.Exit(EXIT_CODE_HOOK_FAILED)
+            undone += _look_after_promotion(member, channel, accepts_settings=accept_settings)
+    if undone:
+        print_stderr(f"kingbus: the relay pulls from {address}, but {', and '.join(undone)}")
+        raise typer.Exit(ExitCode.NOT_EXACT)
 
 
-def _warn_before_switch(
-    member: ClusterConnection, request: FailoverRequest, options: PromotionOptions | None
+def _look_after_promotion(member: ClusterConnection, channel: str, *, accepts_settings: bool) -> list[str]:
+    """Wait until semi-sync protects the new source's commits, and say what is left undone."""
+    from kingbus.procedures.review.harm import list_undone
+    from kingbus.procedures.shared.relay import wait_for_commit_safety_record
+
+    show_notes(wait_for_commit_safety_record(member, channel), channel)
+    try:
+        names = list_undone(member.api.get_binlog_syncer_status(channel=channel), accepts_settings=accepts_settings)
+    except KingbusError as error:
+        return [f"it is unknown what the promotion has left undone: {error}"]
+    return [f"that server lacks {' and '.join(names)} of the former source; see `kingbus status`"] if names else []
+
+
+def _look_before_switch(
+    member: ClusterConnection, request: FailoverRequest, options: PromotionOptions | None, *, accepts_settings: bool
 ) -> PromotionOptions | None:
     """Print what readers and applications would miss. Return the options with what was read of the source.
 
-    A slow or missing answer must not hold up the switch.
+    A slow or missing answer must not hold up the switch. Raises UnacceptedRiskError for a switchover.
     """
     try:
         status = member.api.get_binlog_syncer_status(channel=request.channel, seconds=_WARNING_SECONDS_MAX)
@@ -300,10 +314,13 @@ def _warn_before_switch(
     if source and source != request.candidate_address:
         is_lost = status.get("code") == SourceDecisionCode.UNREACHABLE
         if options is not None:
+            from kingbus.procedures.review.harm import require_same_results
             from kingbus.procedures.review.preview import Preview
 
             preview = Preview(member, request.channel, options.account, request.candidate_address)
             warnings += preview.list_warnings(status, source)
+            if preview.former is not None and not accepts_settings:
+                require_same_results(status, preview.former.behaviour, options.account, request.candidate_address)
             options, is_lost = replace(options, former_source=preview.former), preview.former is None
         if is_lost and not status["semi_sync"]:
             warnings.append(f"if {source} is lost, its last commits may be too: the relay has no semi-sync")
@@ -375,25 +392,20 @@ def _run_promotion(
 ) -> FailoverData:
     from kingbus.procedures.loop import SourceSwitchTimeoutError
     from kingbus.procedures.promotion.runner import Promotion
-    from kingbus.procedures.shared.observations import UnknownSafetyError
 
     promotion = Promotion(member, options, print_stderr if as_json else print_stdout)
     channel = options.failover_request.channel
     try:
         with interruptible():
             promotion.run()
-    except UnknownSafetyError as error:
-        print_stderr(f"kingbus: warning: {error}. The promotion gives up any commits that only that server has")
-        is_terminal = sys.stdin is not None and sys.stdin.isatty()
-        if is_terminal and not typer.confirm("Promote anyway?", err=True):
-            raise KingbusError("nothing was changed", hint="bring the old source or its disk back") from error
-        return _run_promotion(member, replace(options, accepts_unknown_safety=True), given, as_json=as_json)
     except (KingbusError, KeyboardInterrupt) as error:
         why = error.explain() if isinstance(error, KingbusError) else "interrupted"
         why = _carry_options_into_advice(add_channel_option_to_commands(why, channel), options, given)
         print_stderr(f"kingbus: {why}")
         show_notes(promotion.notes, channel)
-        raise typer.Exit(EXIT_CODE_NEW_SOURCE_BEHIND if isinstance(error, SourceSwitchTimeoutError) else 1) from error
+        raise typer.Exit(
+            ExitCode.NOT_IN_TIME if isinstance(error, SourceSwitchTimeoutError) else ExitCode.FAILED
+        ) from error
     return {"mysql_addr": options.failover_request.candidate_address, "notes": list(dict.fromkeys(promotion.notes))}
 
 
@@ -434,7 +446,7 @@ def _switch_relay(
         if not isinstance(error, SourceSwitchTimeoutError):
             raise
         report(error.explain())
-        raise typer.Exit(EXIT_CODE_NEW_SOURCE_BEHIND) from error
+        raise typer.Exit(ExitCode.NOT_IN_TIME) from error
 
 
 def _default_failover_address(member: ClusterConnection, channel: str) -> str:

@@ -28,10 +28,6 @@ class ConcurrentPromotionError(PromotionError):
     """Raised when another kingbus command or guard is already promoting or reconfiguring the database server."""
 
 
-class UnknownSafetyError(PromotionError):
-    """Raised before any change if nobody knows whether the relay has all commits of the lost source."""
-
-
 def is_temporary_kingbus_channel(link: ReplicaStatus) -> bool:
     """Tell whether kingbus made this channel only to let a candidate catch up, or to test a login."""
     return link.user.startswith(relay_users.PROMOTION_USER_PREFIX) or link.name == PROBE_CHANNEL

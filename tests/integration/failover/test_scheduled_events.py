@@ -123,7 +123,7 @@ def test_events_that_a_failover_leaves_off_are_reported_until_they_are_enabled(w
     assert not events_left_off(estate, old)
     old.kill9()
     promoted = estate.promote(new, user=ADMIN_USER)
-    assert promoted.returncode == 0, promoted
+    assert promoted.returncode == 4, promoted
 
     (advice,) = events_left_off(estate, new)
     assert advice in promoted.stderr
