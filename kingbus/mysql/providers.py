@@ -13,7 +13,7 @@ class Hosting(StrEnum):
     OWN = "own"
     """Nothing suggests a provider."""
     PRESUMED = "presumed"
-    """The site is only a relay, and its account may change nothing. That decides the advice, but refuses nothing."""
+    """The site is only a relay, and its account may change nothing. Whether a provider runs it is unknown."""
     PROVIDER = "provider"
     """The server shows a sign of one, or the administrator who set the site up may not set variables."""
 

@@ -590,9 +590,7 @@ class SyncerStatusData(Data):
     known, and without semi-sync.
     """
     has_guard_lost_sight: bool = False
-    """With `safety_doubt`: whether a running guard could not watch the source while the relay was down. A promotion
-    then needs `--accept-loss`.
-    """
+    """With `safety_doubt`: whether a running guard could not watch the source while the relay was down."""
     safety_is_stored: bool = False
     """Whether the Raft log records that semi-sync protects the source's commits, so that the relay has every commit
     acknowledged to a client. Automatic failover relies on this record once the source is dead.

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.errors import UnacceptedRiskError
+from kingbus.mysql.providers import Hosting
 from kingbus.procedures.promotion.observations import (
     PromotionObservations,
     can_skip_fencing_old_source,
@@ -96,9 +97,17 @@ def _reject_provider_source(observed: PromotionObservations) -> None:
     """Refuse to replace a provider's server that may take writes again, because its address would not follow."""
     old, relay = observed.old, observed.relay
     is_begun = relay.is_changed or (relay.promotion is not None and relay.promotion.state == PROMOTION_BEGUN)
-    if not relay.has_provider or is_begun or is_old_source_fenced(observed, old):
+    if relay.hosting == Hosting.OWN or is_begun or is_old_source_fenced(observed, old):
         return
-    if old.state is None or not may_set_read_only(old.state):
+    if relay.hosting == Hosting.PRESUMED:
+        if old.state is None and not observed.accepts_data_loss:
+            raise UnacceptedRiskError(
+                f"this site is only a relay, so a provider may bring {relay.old_source_address} back. The applications "
+                "would then go on writing there, and no reader would get that",
+                option="--accept-loss",
+                instead="unless that server is your own and stays down, wait for it",
+            )
+    elif old.state is None or not may_set_read_only(old.state):
         raise PromotionError(
             f"{relay.old_source_address} is a managed server, and its provider's address would not follow a "
             "promotion: the applications would go on writing there, and no reader would get that",

@@ -9,6 +9,7 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
+from kingbus.mysql.providers import Hosting
 from kingbus.procedures.shared import relay_users
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
@@ -141,8 +142,7 @@ class RelayState:
     """The user with which the relay logs in at its source."""
     has_option_files: bool = False
     """Whether `kingbus setup` has given each server its options for every role."""
-    has_provider: bool = False
-    """Whether the present source is known to be a provider's. A presumption does not count."""
+    hosting: str = Hosting.OWN
     prefers_tls: bool = False
     """Whether the site uses TLS, even if no replica does."""
     hung_source: str = ""
@@ -153,8 +153,6 @@ class RelayState:
     """
     safety_doubt: str = ""
     """Why it is unknown whether the source has confirmed such commits, or ""."""
-    has_guard_lost_sight: bool = False
-    """With `safety_doubt`: whether a running guard could not watch the source while the relay was down."""
     has_source_lost_transactions: bool = False
     """Whether the former source has lost transactions that the relay has, or has different transactions under the same
     GTIDs.

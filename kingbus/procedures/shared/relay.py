@@ -360,7 +360,7 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
     upstream = {name for each in sources for name in (each["mysql_addr"], each.get("server_uuid"))}
     return RelayState(
         is_changed=present == to,
-        has_provider=status.get("hosting") == Hosting.PROVIDER,
+        hosting=status.get("hosting") or Hosting.OWN,
         status=status["status"],
         error=status["error"],
         executed=GtidSet.parse(status["executed_gtid_set"]),
@@ -391,7 +391,6 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
         hung_source=status.get("hung_source", ""),
         known_loss=status.get("known_loss", ""),
         safety_doubt=status.get("safety_doubt", ""),
-        has_guard_lost_sight=status.get("has_guard_lost_sight", False),
         has_source_lost_transactions=former.get("server_uuid") in status.get("differing", ()),
         keeps_instances=status.get("keeps_instances", False),
         keeps_promotions=status.get("keeps_promotions", False),

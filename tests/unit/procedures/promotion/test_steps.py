@@ -9,7 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.errors import UnacceptedRiskError
 from kingbus.inputs.addresses import Address
+from kingbus.mysql.providers import Hosting
 from kingbus.procedures.channel import attachment
 from kingbus.procedures.promotion.candidate import predict_facts
 from kingbus.procedures.promotion.observations import (
@@ -407,6 +409,14 @@ def test_promotion_needs_accept_loss_if_the_source_died_while_semi_sync_was_off(
     assert "--accept-loss" in refusal.value.hint
     assert next_promotion_step(replace(now, accepts_data_loss=True)).kind is PromotionStepKind.SEMI_SYNC
     assert next_promotion_step(replace(now, old=old())).kind is PromotionStepKind.FENCE, "it is drained instead"
+
+
+def test_a_site_that_is_only_a_relay_promotes_nothing_unasked_while_its_source_is_away() -> None:
+    now = scene(relay=replace(RELAY, hosting=Hosting.PRESUMED))
+    with pytest.raises(UnacceptedRiskError, match="only a relay"):
+        next_promotion_step(now)
+    assert next_promotion_step(replace(now, accepts_data_loss=True)).kind is PromotionStepKind.SEMI_SYNC
+    assert next_promotion_step(replace(now, old=old())).kind is PromotionStepKind.FENCE
 
 
 def test_guard_aborts_promotion_if_the_old_source_returns_even_as_read_only() -> None:
