@@ -749,8 +749,8 @@ groups:
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "semi-sync-off" }}semi-sync
         is configured, but the source does not wait for the relay{{ end }}{{ if eq $labels.code "founder-unheard"
-        }}the relay acknowledges no commit, because a founder that may hold an earlier log has not been
-        heard{{ end }}{{ if eq $labels.code "semi-sync-timed-out" }}the source has fallen back to asynchronous
+        }}the relay acknowledges no commit, because a missing founder or data volume may hold an earlier
+        log{{ end }}{{ if eq $labels.code "semi-sync-timed-out" }}the source has fallen back to asynchronous
         replication{{ end }}{{ if eq $labels.code "semi-sync-shared" }}other replicas acknowledge commits
         without the relay{{ end }}{{ else }}The source of {{ with $labels.channel }}channel {{ . }} of
         {{ end }}{{ $labels.job }} no longer uses semi-sync{{ end }}'

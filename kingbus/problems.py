@@ -1078,8 +1078,9 @@ class ProblemCode(StrEnum):
     )
     FOUNDER_UNHEARD = "founder-unheard", ProblemKind(
         "degraded", _SEMI_SYNC_OFF_ALERT,
-        "the relay acknowledges no commit, because a founder that may hold an earlier log has not been heard",
-        "start that founder; if the cluster has run before, restart the other nodes with their data volumes mounted",
+        "the relay acknowledges no commit, because a missing founder or data volume may hold an earlier log",
+        "if the cluster has run before, restart its nodes with their data volumes mounted; otherwise start the missing "
+        "founder, or at a single node switch the relay's semi-sync on",
     )
     SEMI_SYNC_TIMED_OUT = "semi-sync-timed-out", ProblemKind(
         "degraded", _SEMI_SYNC_OFF_ALERT,

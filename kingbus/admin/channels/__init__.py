@@ -9,5 +9,5 @@ a server, for the events.
 `postponed_tls` lets the listeners demand TLS once no reader needs clear text.
 `newest_file` tells the nodes which files the source has closed.
 `primary_reads` and `primary_watch` tell proxies which server is the primary.
-`held_semi_sync` keeps a cluster that lacks a founder from acknowledging commits.
+`held_semi_sync` keeps a cluster that may have been founded twice from acknowledging commits.
 """
