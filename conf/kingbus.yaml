@@ -183,6 +183,10 @@ log-level: info
 #     password-file: /etc/kingbus/cdc.password
 #     ## Send the user only these tables. `*` matches any characters, and `"!DB.TABLE"` excludes.
 #     tables: [shop.*]
+#     ## Take patterns that match no table yet.
+#     accept-missing-tables: false
+#     ## Let replicas read although a foreign key may cascade from outside `tables`.
+#     accept-cascades: false
 #     ## Forward the user's SQL queries to the source, logged in there as this account.
 #     queries-as: snapshots
 #     ## File with that account's password.

@@ -213,6 +213,8 @@ class ChangeUser(TypedDict):
     name: str
     host: NotRequired[str | None]
     tables: NotRequired[list[str] | None]
+    accept_missing_tables: NotRequired[bool]
+    accept_cascades: NotRequired[bool]
     queries_as: NotRequired[str | None]
     queries_password: NotRequired[str | None]
     queries_login: NotRequired[str | None]
@@ -304,6 +306,8 @@ class CreateToken(TypedDict):
 class CreateUser(TypedDict):
     channel: NotRequired[str]
     tables: NotRequired[list[str] | None]
+    accept_missing_tables: NotRequired[bool]
+    accept_cascades: NotRequired[bool]
     queries_as: NotRequired[str | None]
     queries_password: NotRequired[str | None]
     queries_login: NotRequired[str | None]

@@ -283,11 +283,11 @@ def _parse_serialized_user(data: bytes) -> RelayUserAccount:
         sha2_fast_auth_digest=stored_fast_auth_digest(user),
         retained=user_from_stored_record(user.retained) if user.HasField("retained") else None,
         tables=tuple(user.tables),
-        query_forwarding_account=_parse_source_account(user.queries) if user.HasField("queries") else None,
+        query_forwarding_account=parse_source_account(user.queries) if user.HasField("queries") else None,
     )
 
 
-def _parse_source_account(stored: command_pb2.SourceAccount) -> QueryForwardingAccount:
+def parse_source_account(stored: command_pb2.SourceAccount) -> QueryForwardingAccount:
     return QueryForwardingAccount(
         user=stored.user, encrypted_password=stored.password, id=stored.id, login=stored.login
     )

@@ -54,6 +54,16 @@ UserTablesOption = Annotated[
         help="Send the user only these tables. In a name, * matches any characters; !DB.TABLE excludes.",
     ),
 ]
+AcceptMissingTablesOption = Annotated[
+    bool, typer.Option("--accept-missing-tables", help="Take patterns of --tables that match no table yet.")
+]
+AcceptCascadesOption = Annotated[
+    bool,
+    typer.Option(
+        "--accept-cascades",
+        help="Let replicas read although a foreign key may cascade from outside --tables. It lasts for this list.",
+    ),
+]
 QueriesAsOption = Annotated[
     str | None,
     typer.Option(
@@ -92,6 +102,8 @@ def create(
     to: PasswordOutputFileOption = None,
     password_file: PasswordFileOption = None,
     tables: UserTablesOption = None,
+    accept_missing_tables: AcceptMissingTablesOption = False,
+    accept_cascades: AcceptCascadesOption = False,
     queries_as: QueriesAsOption = None,
     queries_password_file: QueriesPasswordFileOption = None,
     queries_login: QueriesLoginOption = None,
@@ -106,6 +118,7 @@ def create(
     body: CreateUser = {"name": name, "role": role}
     _add_host_to_request(body, host)
     _add_tables_and_queries_as(body, tables, queries_as, queries_password_file, queries_login)
+    _add_accepted_risks(body, missing_tables=accept_missing_tables, cascades=accept_cascades)
     if password_file is not None:
         body["password"] = password(password_file, "")
     with _create_password_output_file(to) as opened, create_admin_client(admin, token_file) as api:
@@ -122,6 +135,8 @@ def change(
     new_password: Annotated[bool, typer.Option("--new-password", help="Create a new password and print it.")] = False,
     password_file: PasswordFileOption = None,
     tables: UserTablesOption = None,
+    accept_missing_tables: AcceptMissingTablesOption = False,
+    accept_cascades: AcceptCascadesOption = False,
     queries_as: QueriesAsOption = None,
     queries_password_file: QueriesPasswordFileOption = None,
     queries_login: QueriesLoginOption = None,
@@ -143,6 +158,7 @@ def change(
         raise UsageError("--no-queries excludes --queries-login")
     body: ChangeUser = {"name": name}
     _add_tables_and_queries_as(body, tables, queries_as, queries_password_file, queries_login)
+    _add_accepted_risks(body, missing_tables=accept_missing_tables, cascades=accept_cascades)
     if all_tables:
         body["all_tables"] = True
     if no_queries:
@@ -203,6 +219,13 @@ def _add_tables_and_queries_as(
         if secret is None:
             raise UsageError("--queries-as needs --queries-password-file or KINGBUS_QUERIES_PASSWORD")
         body["queries_password"] = secret
+
+
+def _add_accepted_risks(body: CreateUser | ChangeUser, *, missing_tables: bool, cascades: bool) -> None:
+    if missing_tables:
+        body["accept_missing_tables"] = True
+    if cascades:
+        body["accept_cascades"] = True
 
 
 def _print_account_warnings(account: NewUserData) -> None:

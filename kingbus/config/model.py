@@ -266,6 +266,8 @@ class UserSection(_Model):
     role: Literal["read", "replication", "operate", "admin"]
     password_file: Annotated[Path, BeforeValidator(read_path)]
     tables: Annotated[tuple[str, ...], BeforeValidator(read_table_patterns)] = ()
+    accept_missing_tables: bool = False
+    accept_cascades: bool = False
     queries_as: Annotated[str, BeforeValidator(read_source_account)] = ""
     queries_password_file: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
     queries_login: Literal["password", "aws-iam"] = "password"

@@ -1869,6 +1869,7 @@ class User(_message.Message):
     RETAINED_FIELD_NUMBER: _builtins.int
     TABLES_FIELD_NUMBER: _builtins.int
     IS_OF_FILES_FIELD_NUMBER: _builtins.int
+    ACCEPTS_CASCADES_FIELD_NUMBER: _builtins.int
     QUERIES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     native_verifier: _builtins.bytes
@@ -1890,6 +1891,8 @@ class User(_message.Message):
     """from where the user may come, as in 'name'@'host'; empty: %"""
     is_of_files: _builtins.bool
     """made from the configuration's `users`, and so removed when it leaves them"""
+    accepts_cascades: _builtins.bool
+    """replicas may read although a foreign key may cascade from outside `tables`"""
     @_builtins.property
     def rights(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """replication, admin, monitor, process"""
@@ -1931,11 +1934,12 @@ class User(_message.Message):
         retained: Global___User | None = ...,
         tables: _abc.Iterable[_builtins.str] | None = ...,
         is_of_files: _builtins.bool = ...,
+        accepts_cascades: _builtins.bool = ...,
         queries: Global___SourceAccount | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["end", b"end", "queries", b"queries", "require", b"require", "retained", b"retained"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["channel", b"channel", "empties", b"empties", "end", b"end", "expires", b"expires", "host", b"host", "is_of_files", b"is_of_files", "left_out", b"left_out", "name", b"name", "native_verifier", b"native_verifier", "queries", b"queries", "require", b"require", "retained", b"retained", "rights", b"rights", "sha2_digest", b"sha2_digest", "sha2_digest_of", b"sha2_digest_of", "sha2_verifier", b"sha2_verifier", "tables", b"tables"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_cascades", b"accepts_cascades", "channel", b"channel", "empties", b"empties", "end", b"end", "expires", b"expires", "host", b"host", "is_of_files", b"is_of_files", "left_out", b"left_out", "name", b"name", "native_verifier", b"native_verifier", "queries", b"queries", "require", b"require", "retained", b"retained", "rights", b"rights", "sha2_digest", b"sha2_digest", "sha2_digest_of", b"sha2_digest_of", "sha2_verifier", b"sha2_verifier", "tables", b"tables"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

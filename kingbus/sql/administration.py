@@ -101,6 +101,10 @@ class ClusterAdministration(Protocol):
         """
         ...
 
+    async def check_table_filter(self, server_uuid: str, user: RelayUserAccount) -> None:
+        """Raise MySQLError if the replica with this UUID may not begin to read with the user's list of tables."""
+        ...
+
     async def record_table_filtered_replica(self, server_uuid: str, user: str) -> None:
         """Record in the Raft log that the replica with this UUID replicates as a user limited to some tables, so that
         the replica is never promoted. If that is already recorded, this succeeds even without a Raft leader.

@@ -33,6 +33,8 @@ MIN_VERSION_FOR_GAPS_IN_SHARED_DOMAINS: Final = 21
 """The lowest format version whose leaders resume at the right place after a gap for MariaDB's errant transactions."""
 MIN_VERSION_FOR_ENCRYPTED_SESSIONS: Final = 21
 """The lowest format version of Raft log commands that can record that the relay has pulled over TLS."""
+MIN_VERSION_FOR_ACCEPTED_CASCADES: Final = 21
+"""The lowest format version of Raft log commands that can store a user's `--accept-cascades`."""
 MIN_VERSION_FOR_HARMLESS_GTIDS: Final = 20
 """The lowest format version of Raft log commands that can record which transactions change no data."""
 MIN_VERSION_FOR_REVIEWS: Final = 20
@@ -356,6 +358,8 @@ def min_format_version_for_user(user: User) -> int:
 
     A node of an older version would ignore the account's restrictions, and so grant too many rights.
     """
+    if user.accepts_cascades:
+        return MIN_VERSION_FOR_ACCEPTED_CASCADES
     if user.is_of_files:
         return MIN_VERSION_FOR_FILE_NOTES
     if is_long_password(user.queries.password.ciphertext):

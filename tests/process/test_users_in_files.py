@@ -61,11 +61,39 @@ def test_the_majority_of_the_files_adds_and_removes_users_but_none_of_a_command(
         wait_users(older, late="read", typed="read")
 
 
-def test_the_warnings_of_the_command_about_tables_are_logged(tmp_path: Path) -> None:
+def test_an_exclusion_without_a_table_is_refused_until_it_is_accepted(tmp_path: Path) -> None:
     (password := tmp_path / "password").write_text("first")
-    user = {"name": "cdc", "role": "replication", "password-file": str(password), "tables": ["shop.items"]}
+    user = {"name": "cdc", "role": "replication", "password-file": str(password), "tables": ["a.*", "!a.later"]}
     with KingbusCluster(tmp_path / "cluster", count=1, settings={"users": [user]}) as cluster:
-        cluster.leader().wait_output("could not check for foreign keys that cascade")
+        node = cluster.leader()
+        wait_warning(node, "`accept-missing-tables: true`")
+        assert not node.get("/users")
+        cluster.stop()
+        node.configure(users=[user | {"accept-missing-tables": True, "accept-cascades": True}])
+        cluster.start()
+        wait_users(node, cdc="replication")
+
+
+@pytest.mark.thorough
+def test_older_files_that_become_the_majority_bring_no_password_back(tmp_path: Path) -> None:
+    with KingbusCluster(tmp_path, settings={"apply-changes": True}) as cluster:
+        older, newer = cluster.leader(), cluster.followers()
+        set_password(cluster, "cdc", "first")
+        describe(cluster, cdc="read")
+        wait_users(older, cdc="read")
+
+        def count_changes() -> int:
+            return sum(each.log.read_text().count('event="users changed"') for each in cluster)
+
+        for count, password in enumerate(("second", "first", "second"), 2):
+            set_password(newer, "cdc", password)
+            wait_for(lambda count=count: count_changes() == count, what=f"the {password} password", seconds=90)
+        for node in newer:
+            assert older.command("member", "remove", node.name).returncode == 0
+        wait_warning(older, "an earlier password of user cdc")
+        assert count_changes() == count
+        older.ask("PUT", "/users", {"name": "cdc", "password": "first"})
+        wait_for(lambda: "earlier" not in str(older.status()["warnings"]), what="the refusal's end", seconds=90)
 
 
 @pytest.mark.thorough
@@ -106,6 +134,7 @@ def test_a_file_that_stays_cut_off_widens_no_list_until_the_advice_is_followed(
         set_password(cluster, "cdc", "first")
         head = node.config_file.read_text()
         head += f"users:\n- name: cdc\n  role: replication\n  password-file: {password_file(node, 'cdc')}\n"
+        head += "  accept-missing-tables: true\n"
 
         def list_tables() -> list[list[str]]:
             return [each["tables"] for each in node.get("/users")]

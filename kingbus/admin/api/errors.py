@@ -3,7 +3,7 @@
 from typing import ClassVar
 
 from kingbus.archive.errors import ArchiveStorageError
-from kingbus.errors import ConfigError, KingbusError
+from kingbus.errors import ConfigError, KingbusError, UnacceptedRiskError
 from kingbus.membership.errors import (
     DuplicateMemberError,
     JointConfigurationError,
@@ -155,6 +155,7 @@ _HTTP_STATUS_BY_ERROR_TYPE: tuple[tuple[type[KingbusError], int], ...] = (
     (SnapshotInstallingError, 503),
     (ChannelRemovedError, 404),
     (RecoveryPlanError, 409),
+    (UnacceptedRiskError, 409),
     (TooManySuspectServersError, 409),
     (ClusterKeyWriteError, 503),
 )

@@ -378,6 +378,10 @@ class CaptureOptions(Body):
     """
 
     tables: Tables | None = None
+    accept_missing_tables: StrictBool = False
+    """Take patterns that match no table yet."""
+    accept_cascades: StrictBool = False
+    """Let replicas read although a foreign key may cascade from outside `tables`. It lasts until that list changes."""
     queries_as: Annotated[str, Field(pattern=r"^[^\x00]+$", max_length=128)] | None = None
     queries_password: PasswordAtSource | None = None
     queries_login: Literal["password", "aws-iam"] | None = None
@@ -447,7 +451,7 @@ class ChangeUser(CaptureOptions, NameUser):
 
     @model_validator(mode="after")
     def _asks_for_something(self) -> Self:
-        if not self.model_dump(exclude_defaults=True, exclude={"name", "host", "channel"}):
+        if not self.model_dump(exclude_defaults=True, exclude={"name", "host", "channel", "accept_missing_tables"}):
             raise ValueError(
                 "the request changes nothing about the user: role, password or new_password is "
                 "needed, or another change"
@@ -640,6 +644,8 @@ class ChangeUsers(Body):
     """The new `--queries-as` account, under which the users' SQL queries are forwarded to the source: a base64-encoded
     `SourceAccount`, or empty to stop forwarding. It applies to the actions `create` and `password`.
     """
+    accepts_cascades: StrictBool | None = None
+    """If null, the stored value stays, unless `tables` changes."""
     has_wildcards: StrictBool = False
     """True if the patterns in `tables` contain wildcards or exclusions. The field exists so that a leader running
     kingbus 0.4.0 rejects the request for its unknown field, instead of storing patterns that it cannot check.

@@ -55,14 +55,13 @@ from kingbus.admin.status.examiner import AdminPortProber, ClusterHealthChecker
 from kingbus.admin.status.history import ThroughputHistory
 from kingbus.admin.status.node_health import NodeHealthCallbacks
 from kingbus.admin.status.node_status import NodeOperations
-from kingbus.admin.users.capture_checks import tables_and_queries_as_warnings
+from kingbus.admin.users.capture_checks import CaptureChecker
 from kingbus.admin.users.changes import LeaderUserStore, UserOperations
 from kingbus.admin.users.login_watch import SourceLoginWatch
 from kingbus.admin.users.logins import AdminApiAccountChecker
 from kingbus.admin.users.source_logins import SourceLoginChecker
 from kingbus.health.report import AdminPortProbes
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import User
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.replicas.proxy.source_access import SourceProxyConnector
 from kingbus.retention.purger import BinlogPurger
@@ -192,7 +191,7 @@ class AdminOperationRegistry:
         self.users = UserOperations(
             node=node,
             states=lambda: {name: each.relay.state for name, each in channels().items()},
-            slips=self._user_option_warnings,
+            checker=self.build_capture_checker,
             forward=forward,
             keys=keys,
             store_server=self.servers.store,
@@ -353,12 +352,10 @@ class AdminOperationRegistry:
         channel = self._channels().get(name)
         return None if channel is None else channel.listener.source_access
 
-    async def _user_option_warnings(self, user: User, name: str) -> list[str]:
+    def build_capture_checker(self, name: str) -> CaptureChecker:
         channel = self.channel(name)
         folds = channel.properties.variable("lower_case_table_names") in {"1", "2"}
-        return await tables_and_queries_as_warnings(
-            user, channel.relay, channel.listener.source_access, ignore_case=folds
-        )
+        return CaptureChecker(log=channel.relay, access=channel.listener.source_access, ignore_case=folds)
 
     def _require_storage_operations(self, _channel: str) -> RaftLogInspectionOperations:
         if self._services.storage is None:

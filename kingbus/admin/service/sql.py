@@ -196,6 +196,12 @@ class AdminSqlStatementExecutor:
         """Execute RESET REPLICA ALL."""
         await self._run_request_on_leader(("PUT", FORGET_SOURCE_PATH, None), conflict=replication_running_error())
 
+    async def check_table_filter(self, server_uuid: str, user: RelayUserAccount) -> None:
+        """Refuse a replica that would miss cascaded changes, unless it has read as this user before."""
+        stored = self._cluster_users().get(user.key)
+        if stored is not None and get_table_filter_user(self._state().choice, server_uuid) != user.name:
+            await self._operations().build_capture_checker(self._channel).check_new_replica(stored)
+
     async def record_table_filtered_replica(self, server_uuid: str, user: str) -> None:
         """Record that a replica receives only some tables, so that it is never promoted to source."""
         if get_table_filter_user(self._state().choice, server_uuid):

@@ -30,8 +30,12 @@ def apply_tables_and_queries_as(user: User, order: schema.ChangeUsers) -> User:
     """Apply the `--tables` and `--queries-as` options of a request to a user. An option that the request omits keeps
     its value.
     """
+    if order.tables is not None and set(order.tables) != set(user.tables):
+        user.accepts_cascades = False  # That was said of the former list.
     if order.tables is not None:
         user.tables[:] = order.tables
+    if order.accepts_cascades is not None:
+        user.accepts_cascades = order.accepts_cascades
     if order.queries:
         user.queries.ParseFromString(b64decode(order.queries))
     elif order.queries is not None:

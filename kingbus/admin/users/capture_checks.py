@@ -1,116 +1,145 @@
-"""Tests a new or changed user's `--tables` patterns and `--queries-as` account, so that typos and missing grants are
-noticed at once.
+"""Tests a user's `--tables` list and `--queries-as` account against the source and the log. `table_rules` decides."""
 
-Problems are only warnings, because a user may be created before its tables exist, or while the source is down.
-"""
-
-from collections.abc import Collection, Iterator, Sequence
+import re
+from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
+from dataclasses import dataclass, replace
 from typing import Final
 
 import trio
 
-from kingbus.accounts.users import QueryForwardingAccount, user_from_stored_record
-from kingbus.admin.users import cascades
+from kingbus.accounts.users import QueryForwardingAccount, parse_source_account
+from kingbus.admin.users.table_rules import TableSurvey, find_replica_risk, judge_patterns, list_outward_cascades
 from kingbus.errors import KingbusError
 from kingbus.inputs.name_patterns import WildcardNamePattern
 from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.mysql.errors import MySQLError
+from kingbus.mysql.errors import MySQLError, fatal_dump_error, source_unavailable_error
 from kingbus.pb.command_pb2 import User
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.served_rows import ReadableBinlog
-from kingbus.replicas.proxy.source_access import SourceProxyConnector, current_source_server
+from kingbus.replicas.proxy.source_access import SourceProxyConnector
 from kingbus.search.criteria import SearchCriteria
 from kingbus.search.search import TransactionSearch
-from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.foreign_keys import (
     FOREIGN_KEY_COLUMNS_QUERY,
     FOREIGN_KEY_RULES_QUERY,
+    HIDDEN_FOREIGN_KEY_RULE,
     ForeignKey,
     parse_foreign_keys,
 )
 from kingbus.servers.statement_link import PassThroughConnection
 from kingbus.servers.wire.driver import ClientSessionOptions
-from kingbus.texts import escape_and_truncate
+from kingbus.texts import format_shell_arguments, quote_sql_identifier
 
 SOURCE_QUERY_SECONDS_MAX: Final = 10.0
 BINLOG_TABLE_SEARCH_SECONDS_MAX: Final = 4.0
 _MATCHES_PER_PATTERN_MAX: Final = 20
-_LETTER_CASE_WARNINGS_MAX: Final = 5
-_NONEXISTENT_TABLE_NAME: Final = "kingbus_no_such_table"
-_ER_NO_SUCH_TABLE: Final = 1146
+_OTHER_TRANSACTIONS_MAX: Final = 500
+_NONEXISTENT_NAME: Final = "kingbus_no_such_name"
+_ER_ACCESS_DENIED: Final = 1045
+_NO_SUCH_NAME_CODES: Final = frozenset({1049, 1146})
 
 _DatabaseTablePairs = list[tuple[str, str]]
 
 
-async def tables_and_queries_as_warnings(
-    user: User, log: ChannelBinlogReader, access: SourceProxyConnector | None, *, ignore_case: bool
-) -> list[str]:
-    """Test a user's `--tables` and `--queries-as` options against the source or the binary log.
-    Return warnings about likely mistakes, and about what could not be checked.
-    """
-    patterns = TablePatterns.from_patterns(user.tables, ignore_case) if user.tables else None
-    if patterns and patterns.has_all_tables:
-        patterns = None  # No table is misspelled, and no foreign key cascades from outside.
-    unchecked = [cascades.unchecked_cascades_warning(patterns)] if patterns else []
-    if access is None or current_source_server(log.state) is None:
-        return unchecked
-    warnings = []
-    if account := user_from_stored_record(user).query_forwarding_account:
-        try:
-            return await _query_source_for_table_warnings(access, account, patterns)
-        except KingbusError as error:
-            warnings.append(f"--queries-as does not work at present: {error.explain()}")
-    if patterns:
-        where = "in a short search of the log: check the spelling, unless it is idle or yet to come"
-        warnings += _unmatched_pattern_warnings(patterns, await _find_table_names_in_log(log, patterns), where)
-    return warnings + unchecked
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CaptureChecker:
+    """Tests users against one channel."""
 
+    log: ChannelBinlogReader
+    access: SourceProxyConnector | None
+    ignore_case: bool
 
-def _unmatched_pattern_warnings(patterns: TablePatterns, names: Sequence[tuple[str, str]], where: str) -> Iterator[str]:
-    yield from sorted({patterns.describe_letter_case_mismatch(*name) for name in names} - {""})[
-        :_LETTER_CASE_WARNINGS_MAX
-    ]
-    if unmatched := patterns.inclusions_without_match(names) + patterns.exclusions_without_match(names):
-        yield f"the pattern in --tables {escape_and_truncate(','.join(unmatched), 1000)} matches no table {where}"
+    async def check_change(self, user: User, *, accepted: Collection[str], is_list_new: bool) -> list[str]:
+        """Return warnings about a user that is about to be stored, or raise TableListError.
 
-
-async def _query_source_for_table_warnings(
-    access: SourceProxyConnector, account: QueryForwardingAccount, patterns: TablePatterns | None
-) -> list[str]:
-    """Log in to the source with a user's `--queries-as` account, and return warnings about `--tables` patterns that
-    match no table and about foreign keys that cascade from unlisted tables.
-    """
-    server = access.require_current_source()
-    with trio.move_on_after(SOURCE_QUERY_SECONDS_MAX):
-        with closing(await access.open_proxy_connection(server, account, ClientSessionOptions())) as link:
-            if patterns is None:
-                return []
-            names, keys = await _query_tables_and_foreign_keys(link, patterns)
-            where = f"that {escape_and_truncate(account.user)} can see at the source: check spelling and grants"
-            warnings = [
-                *_unmatched_pattern_warnings(patterns, names, where),
-                *cascades.foreign_key_cascade_warnings(keys, patterns),
-            ]
-            if patterns.inclusions_without_match(names) or not await _can_read_all_tables(link, patterns):
-                warnings.append(cascades.unchecked_cascades_warning(patterns))
+        The `accepted` patterns need match no table.
+        """
+        patterns = self._read_patterns(user)
+        survey = await self._ask_source(user, patterns)
+        warnings = [f"--queries-as does not work at present: {survey.login_failure}"] if survey.login_failure else []
+        if patterns is None:
             return warnings
-    raise SourceUnreachableError(f"{server.address}: no answer within {SOURCE_QUERY_SECONDS_MAX:.0f} s")
+        if not (survey.is_complete or self.log.state.is_empty):
+            survey = replace(survey, names=[*survey.names, *await _find_table_names_in_log(self.log, patterns)])
+        warnings += judge_patterns(patterns, survey, accepted=accepted)
+        if not user.accepts_cascades and (risk := find_replica_risk(patterns, survey)):
+            choice = self.log.state.choice
+            if is_list_new and choice is not None and any(each.user == user.name for each in choice.filtered):
+                raise risk
+            warnings.append(f"connectors can use this user, but no new replica: {risk.without_outcome()} ({risk.hint})")
+        return warnings
+
+    async def check_new_replica(self, user: User) -> None:
+        """Raise MySQLError unless a replica may begin to read as this user."""
+        if user.accepts_cascades or (patterns := self._read_patterns(user)) is None:
+            return
+        survey = await self._ask_source(user, patterns)
+        if survey.login_failure and not survey.is_login_refused:
+            raise source_unavailable_error(survey.login_failure)  # The replica tries again.
+        if risk := find_replica_risk(patterns, survey):
+            accept = format_shell_arguments(user.name, host=user.host, accept_cascades=True)
+            raise fatal_dump_error(
+                f"The relay refuses this user's list, because {risk.without_outcome()}. To go on, {risk.instead}. "
+                f"Or accept that: kingbus user set {accept}"
+            )
+
+    def _read_patterns(self, user: User) -> TablePatterns | None:
+        """Return the user's list, or None if it has all tables."""
+        patterns = TablePatterns.from_patterns(user.tables or ["*.*"], self.ignore_case)
+        return None if patterns.has_all_tables else patterns
+
+    async def _ask_source(self, user: User, patterns: TablePatterns | None) -> TableSurvey:
+        if not user.HasField("queries") or self.access is None:
+            return TableSurvey()
+        try:
+            with trio.move_on_after(SOURCE_QUERY_SECONDS_MAX):
+                return await _survey_source(self.access, parse_source_account(user.queries), patterns)
+        except KingbusError as error:
+            is_refused = isinstance(error, MySQLError) and error.code == _ER_ACCESS_DENIED
+            return TableSurvey(login_failure=error.explain(), is_login_refused=is_refused)
+        return TableSurvey(login_failure=f"the source gave no answer within {SOURCE_QUERY_SECONDS_MAX:.0f} s")
 
 
-async def _query_tables_and_foreign_keys(
-    link: PassThroughConnection, patterns: TablePatterns
-) -> tuple[_DatabaseTablePairs, list[ForeignKey]]:
-    """Query the source for the tables and foreign keys in the patterns' databases, ignoring case."""
-    databases = {pattern.db.lower() for pattern in (*patterns.including_patterns, *patterns.excluding_patterns)}
-    found = await link.ask(
-        "SELECT table_schema, table_name FROM information_schema.tables"  # noqa: S608
-        f" WHERE {_database_filter_sql('table_schema', databases)} AND table_type <> 'VIEW'"
-    )
-    names = [(str(row[0]), str(row[-1])) for row in found.rows] if found else []
-    own = f" AND {_database_filter_sql('constraint_schema', databases)}"
-    keys, rules = (await link.ask(FOREIGN_KEY_COLUMNS_QUERY + own), await link.ask(FOREIGN_KEY_RULES_QUERY + own))
-    return names, parse_foreign_keys(keys.rows if keys else (), rules.rows if rules else ())
+async def _survey_source(
+    access: SourceProxyConnector, account: QueryForwardingAccount, patterns: TablePatterns | None
+) -> TableSurvey:
+    """Log in, and query the tables and foreign keys in the patterns' databases, ignoring case."""
+    server = access.require_current_source()
+    with closing(await access.open_proxy_connection(server, account, ClientSessionOptions())) as link:
+        if patterns is None:
+            return TableSurvey()
+        databases = {pattern.db.lower() for pattern in (*patterns.including_patterns, *patterns.excluding_patterns)}
+        found = await link.ask(
+            "SELECT table_schema, table_name FROM information_schema.tables"  # noqa: S608
+            f" WHERE {_database_filter_sql('table_schema', databases)} AND table_type <> 'VIEW'"
+        )
+        own = f" AND {_database_filter_sql('constraint_schema', databases)}"
+        columns, rules = await link.ask(FOREIGN_KEY_COLUMNS_QUERY + own), await link.ask(FOREIGN_KEY_RULES_QUERY + own)
+        keys = parse_foreign_keys(columns.rows if columns else (), rules.rows if rules else ())
+        return TableSurvey(
+            names=[(str(row[0]), str(row[-1])) for row in found.rows] if found else [],
+            keys=[key for key in list_outward_cascades(patterns, keys) if not await _is_plain_key(link, key)],
+            account=account.user,
+            is_complete=await _can_read_all_tables(link, patterns),
+        )
+
+
+async def _is_plain_key(link: PassThroughConnection, key: ForeignKey) -> bool:
+    """Tell whether a key whose rules MariaDB hides from a reader has no action, as the table's definition shows."""
+    if key.on_delete_rule != HIDDEN_FOREIGN_KEY_RULE:
+        return False
+    try:
+        found = await link.ask(f"SHOW CREATE TABLE {_quote_table(key.child_table.schema, key.child_table.name)}")
+    except MySQLError:
+        return False
+    text = str(found.rows[0][1]) if found else ""
+    line = re.search(rf'(?m)^  CONSTRAINT [`"]?{re.escape(key.name)}[`"]? FOREIGN KEY .*', text)
+    return line is not None and not re.search("ON (DELETE|UPDATE) (CASCADE|SET)", line[0])
+
+
+def _quote_table(db: str, table: str) -> str:
+    return f"{quote_sql_identifier(db)}.{quote_sql_identifier(table)}"
 
 
 def _database_filter_sql(column: str, databases: Collection[WildcardNamePattern]) -> str:
@@ -134,52 +163,49 @@ async def _can_read_all_tables(link: PassThroughConnection, patterns: TablePatte
     """Return whether the source account of `link` has SELECT on every table that `patterns` include. Otherwise the
     check for cascading foreign keys is incomplete, because information_schema hides unreadable tables.
 
-    A pattern for a whole database is tested by selecting from a table that does not exist. Only an account that may
-    read the whole database gets "no such table" instead of "access denied".
+    A wildcard is tested with a name that does not exist. Only an account that may read the whole database, or all
+    databases, gets "no such table" instead of "access denied".
     """
     for pattern in patterns.including_patterns:
-        db, table = pattern.db.exact_name, pattern.table.exact_name
-        # Assume missing privileges for a database wildcard, because it may match databases that are hidden from the
-        # account.
-        if db is None:
-            return False
-        name = ".".join(f"`{each.replace('`', '``')}`" for each in (db, table or _NONEXISTENT_TABLE_NAME))
+        name = _quote_table(pattern.db.exact_name or _NONEXISTENT_NAME, pattern.table.exact_name or _NONEXISTENT_NAME)
         try:
             await link.ask(f"SELECT * FROM {name} LIMIT 0")  # noqa: S608
         except MySQLError as error:
-            if error.code != _ER_NO_SUCH_TABLE:
+            if error.code not in _NO_SUCH_NAME_CODES:
                 return False
     return True
 
 
 async def _find_table_names_in_log(log: ReadableBinlog, patterns: TablePatterns) -> _DatabaseTablePairs:
-    """Search the binary log for names of tables that match a user's `--tables` patterns, ignoring case, in order to
-    detect patterns that match nothing. All patterns together get `BINLOG_TABLE_SEARCH_SECONDS_MAX`.
-    """
+    """Search the log for the tables of each pattern, ignoring case, and for others that a typo may have meant."""
     names: _DatabaseTablePairs = []
     wanted = (*patterns.including_patterns, *patterns.excluding_patterns)
     deadline = trio.current_time() + BINLOG_TABLE_SEARCH_SECONDS_MAX
     for done, pattern in enumerate(wanted):
-        share = max(deadline - trio.current_time(), 0) / (len(wanted) - done)
         texts = [pattern.text.removeprefix("!")]
-        # Pass the user's excluding (`!`) patterns to the search too, so that excluded tables do not fill the limited
-        # number of results.
+        # Keep excluded tables from filling the limited number of results.
         if not pattern.text.startswith("!"):
             texts += (each.text for each in patterns.excluding_patterns)
-        search = TransactionSearch(
-            log, SearchCriteria.for_table_patterns(TablePatterns.from_patterns(texts)), limit=_MATCHES_PER_PATTERN_MAX
-        )
-        db = pattern.db.lower()
-        # Ignore errors, because a purge of binlog files may end the search early.
-        with trio.move_on_after(share), suppress(KingbusError):
-            while (found := await search.step()) is not None:
-                # Try every dot as the separator, because a result has `DB.TABLE` as one text and either name may
-                # contain dots.
-                names += [
-                    (name[:dot], name[dot + 1 :])
-                    for transaction in found
-                    for name in transaction.tables
-                    for dot, letter in enumerate(name)
-                    if letter == "." and db.matches(name[:dot].lower())
-                ]
+        share, db = max(deadline - trio.current_time(), 0) / (len(wanted) - done), pattern.db.lower()
+        # Try every dot as the separator, because either name may contain dots.
+        names += [
+            (name[:dot], name[dot + 1 :])
+            for name in await _search_log(log, texts, _MATCHES_PER_PATTERN_MAX, share)
+            for dot, letter in enumerate(name)
+            if letter == "." and db.matches(name[:dot].lower())
+        ]
+    if patterns.inclusions_without_match(names):
+        others = await _search_log(log, ["*.*"], _OTHER_TRANSACTIONS_MAX, 1.0)
+        names += [(db_name, table) for db_name, _, table in (each.partition(".") for each in others)]
+    return names
+
+
+async def _search_log(log: ReadableBinlog, texts: Sequence[str], limit: int, seconds: float) -> set[str]:
+    """Return the tables, as `DB.TABLE`, of up to `limit` transactions that match these patterns."""
+    search = TransactionSearch(log, SearchCriteria.for_table_patterns(TablePatterns.from_patterns(texts)), limit=limit)
+    names: set[str] = set()
+    # A purge may end the search early.
+    with trio.move_on_after(seconds), suppress(KingbusError):
+        while (found := await search.step()) is not None:
+            names.update(name for transaction in found for name in transaction.tables)
     return names

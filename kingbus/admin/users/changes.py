@@ -41,6 +41,7 @@ from kingbus.admin.common.operation import (
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.users import capture
+from kingbus.admin.users.capture_checks import CaptureChecker
 from kingbus.admin.users.plan import (
     build_change_users_request,
     list_names_losing_certificates,
@@ -61,6 +62,7 @@ from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.secrets import FORWARDING_PASSWORD_CIPHER_CONTEXT
 from kingbus.state.accounts import ANY_HOST, account_key, get_user_account_key
 from kingbus.state.command import is_long_password
+from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
 from kingbus.texts import format_shell_arguments
 
@@ -283,8 +285,8 @@ class UserOperations:
     """The admin API routes that list, create, change and drop user accounts. They run on the node that received the
     request, and forward changes to the leader.
 
-    `states` returns the state of each replication channel by name. `slips` tests a user's `--tables` and `--queries-as`
-    options, and returns warnings about likely mistakes.
+    `states` returns the state of each replication channel by name. `checker` returns what tests `--tables` and
+    `--queries-as` at a channel.
     """
 
     TAG = "users"
@@ -294,14 +296,14 @@ class UserOperations:
         *,
         node: RaftDriver,
         states: Callable[[], Mapping[str, RelayState]],
-        slips: Callable[[User, str], Awaitable[list[str]]],
+        checker: Callable[[str], CaptureChecker],
         forward: Forward,
         keys: ClusterKeyDistributor,
         store_server: Callable[[ServerConfig], Awaitable[None]],
     ) -> None:
         self._node = node
         self._states = states
-        self._slips = slips
+        self._checker = checker
         self._forward = forward
         self._keys = keys
         self._store_server = store_server
@@ -340,9 +342,11 @@ class UserOperations:
         # `mysql_native_password` and for logins without TLS; other roles do not.
         user = await _build_user_with_password(request.name, password, native=right == REPLICATION)
         user.MergeFrom(User(host=host, rights=[right], channel=number))
-        await self._send_change_to_leader(build_change_users_request(user, is_new=True).model_copy(update=captured))
+        order = build_change_users_request(user, is_new=True).model_copy(update=captured)
+        warnings = await self._check_capture(request, User(name=request.name), order) if captured else []
+        await self._send_change_to_leader(order)
         reply = self._build_user_reply(request.name, host, "" if request.password else password)
-        reply.warnings = await self._table_and_query_option_warnings(reply, call) if captured else []
+        reply.warnings = [*warnings, *capture.table_filter_bypass_warnings(reply, call.caller)] if captured else []
         return reply
 
     @Route(
@@ -362,6 +366,7 @@ class UserOperations:
         if request.password is not None:
             options["password_file"] = "FILE"
         options |= request.model_dump(include={"all_tables", "queries_as", "queries_login", "no_queries"})
+        options |= request.model_dump(include={"accept_missing_tables", "accept_cascades"})
         options["tables"] = ",".join(request.tables or ())
         if request.queries_password is not None:
             options["queries_password_file"] = "FILE"
@@ -394,14 +399,15 @@ class UserOperations:
             await self._store_node_local_users(
                 partial(set_node_local_user_passwords, order=build_change_users_request(user, is_new=False))
             )
+        warnings: list[str] = []
         if stored is not None:
             user.rights.extend(rights)
-            await self._send_change_to_leader(
-                build_change_users_request(user, is_new=False).model_copy(update=captured)
-            )
+            order = build_change_users_request(user, is_new=False).model_copy(update=captured)
+            warnings = await self._check_capture(request, stored, order) if captured else []
+            await self._send_change_to_leader(order)
         shown = password if request.new_password else ""
         reply = self._build_user_reply(account.name, account.host, shown, is_own=stored is None)
-        reply.warnings = await self._table_and_query_option_warnings(reply, call) if captured else []
+        reply.warnings = [*warnings, *capture.table_filter_bypass_warnings(reply, call.caller)] if captured else []
         return reply
 
     @Route(
@@ -418,8 +424,8 @@ class UserOperations:
             await self._send_change_to_leader(schema.ChangeUsers(action="drop", users=[user], within=within))
         return self.all(request.channel)
 
-    async def store_user_of_files(self, request: schema.CreateUser, changed: Collection[str]) -> None:
-        """Create a user of the configuration's `users`, or set its `changed` fields. Raises as `create` does."""
+    async def store_user_of_files(self, request: schema.CreateUser, changed: Collection[str]) -> list[str]:
+        """Create a user of the configuration's `users`, or set its `changed` fields. Warns and raises like `create`."""
         name, password = request.name, request.password or ""
         stored = self._states()[""].users.get(name)
         if stored is not None and not stored.is_of_files:
@@ -435,6 +441,9 @@ class UserOperations:
         if stored is not None:
             if "tables" not in changed:
                 del fields["tables"]
+                fields.pop("accepts_cascades", None)
+            if "accept_cascades" in changed:
+                fields["accepts_cascades"] = request.accept_cascades
             if not any(key.startswith("queries") for key in changed):
                 del fields["queries"]
             if "role" not in changed:
@@ -445,12 +454,11 @@ class UserOperations:
         user = await _build_user_with_password(name, password, native=native) if sets_password else User(name=name)
         user.rights.extend(rights)
         order = build_change_users_request(user, is_new=stored is None)
-        await self._send_change_to_leader(order.model_copy(update=fields | {"is_of_files": True}))
-
-    async def list_slips(self, name: str) -> list[str]:
-        """Return the warnings that `create` would give about a stored user's tables and account at the source."""
-        stored = self._states()[""].users.get(name)
-        return await self._slips(stored, "") if stored is not None else []
+        order = order.model_copy(update=fields | {"is_of_files": True})
+        is_due = request.tables and (stored is None or "tables" in changed or "queries_as" in changed)
+        warnings = await self._check_capture(request, stored or User(name=name), order) if is_due else []
+        await self._send_change_to_leader(order)
+        return warnings
 
     async def drop_user_of_files(self, name: str) -> None:
         """Drop a user that has left the configuration's `users`, unless a command has made it."""
@@ -470,6 +478,8 @@ class UserOperations:
         fields: dict[str, object] = {"tables": request.tables} if request.tables else {}
         if has_wildcards_or_exclusions(request.tables or ()):
             fields["has_wildcards"] = True
+        if request.accept_cascades:
+            fields["accepts_cascades"] = True
         user = request.queries_as or stored.queries.user
         if request.queries_login == AWS_IAM_LOGIN:
             if not user:
@@ -502,10 +512,17 @@ class UserOperations:
             raise capture.build_user_name_clash_error(name)
         return fields
 
-    async def _table_and_query_option_warnings(self, user: replies.UserData, call: HttpRequestContext) -> list[str]:
-        stored = self._states()[""].users.get(account_key(user.name, user.host))
-        found = await self._slips(stored, user.channel) if stored else []
-        return [*found, *capture.table_filter_bypass_warnings(user, call.caller)]
+    async def _check_capture(
+        self, request: schema.CreateUser | schema.ChangeUser, stored: User, order: schema.ChangeUsers
+    ) -> list[str]:
+        """Return the warnings about the user that `order` would make of `stored`, or raise TableListError."""
+        user = capture.apply_tables_and_queries_as(copy_protobuf_message(stored), order)
+        names = {number: name for name, number in self._states()[""].channels.items()}
+        return await self._checker(request.channel or names.get(stored.channel, "")).check_change(
+            user,
+            accepted=(user if request.accept_missing_tables else stored).tables,
+            is_list_new=set(user.tables) != set(stored.tables),
+        )
 
     async def _send_change_to_leader(self, order: schema.ChangeUsers) -> None:
         await send_user_change(self._forward, order.model_dump(exclude_defaults=True))

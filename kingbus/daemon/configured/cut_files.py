@@ -1,4 +1,4 @@
-"""Refuses a user's `tables` that may be wider only because the configuration file is cut off. No I/O."""
+"""Refuses wider `tables` and weaker TLS that may only come from a configuration file that is cut off. No I/O."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -54,4 +54,13 @@ def refuse_cut_tables(name: str, before: Sequence[str], after: Sequence[str], *,
             f"the file ends within user {name} and may be cut off: it would widen the user's tables, "
             f"which were {escape_and_truncate(','.join(before))}",
             hint=f"if the file is complete, add a last line with only `{_END_MARKER}`",
+        )
+
+
+def refuse_cut_tls(stored_mode: str) -> None:
+    """Raise ConflictError if the default TLS mode, which a file without one gets, is weaker than the stored mode."""
+    if stored_mode not in {"disabled", "preferred"}:
+        raise ConflictError(
+            f"the source's TLS mode has vanished, as in a file that is cut off, so {stored_mode} stays",
+            hint="to allow that, write `mode: preferred` in the source's `tls`",
         )

@@ -12,6 +12,7 @@ from kingbus.admin.api.errors import UnavailableError, status_of
 from kingbus.admin.common.proposals import propose, require_command_version
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.backoff import ExponentialBackoff
+from kingbus.daemon.configured.history import History, name_history
 from kingbus.daemon.configured.statements import Note, Statement, digest, find_agreed, list_supporters
 from kingbus.daemon.configured.topic import Topic
 from kingbus.errors import KingbusError
@@ -115,7 +116,8 @@ class FileChanges:
         assert attempt is not None
         try:
             with trio.move_on_after(APPLY_SECONDS_MAX) as timeout:
-                if await self._settle(topic, subject, statement, attempt):
+                supporters = list_supporters(statement, matter.list_fresh(), self._node.cluster.voters)
+                if await self._settle(topic, subject, statement, attempt, supporters):
                     del self._matters[subject]
             if timeout.cancelled_caught:
                 attempt.standing = Standing(obstacle="applying it takes too long")
@@ -124,10 +126,14 @@ class FileChanges:
         finally:
             matter.is_busy = False
 
-    async def _settle(self, topic: Topic, subject: str, statement: Statement, attempt: _Attempt) -> bool:
+    async def _settle(
+        self, topic: Topic, subject: str, statement: Statement, attempt: _Attempt, supporters: Sequence[int]
+    ) -> bool:
         """Apply an agreed statement if that is due, and tell whether the log has noted it."""
         require_command_version(self._node, self._relays.state, MIN_VERSION_FOR_FILE_NOTES)
-        note = Note.open(self._relays.state.file_notes.get(subject), await self._keys.wait_for_cluster_key())
+        keys, notes = await self._keys.wait_for_cluster_key(), self._relays.state.file_notes
+        note = Note.open(notes.get(subject), keys)
+        history = History.from_note(Note.open(notes.get(name_history(subject)), keys))
         held = digest(topic.held(subject))
         if note.is_overtaken(statement, held):
             _log.info("a refused change of the files is given up, because the log has changed since", subject=subject)
@@ -137,7 +143,8 @@ class FileChanges:
             if attempt.standing.refusal and not await topic.may_retry(subject):
                 return False
             try:
-                await topic.apply(subject, note.change_to(statement))
+                outdated = history.list_outdated(statement.digests, supporters)
+                await topic.apply(subject, replace(note.change_to(statement), outdated=outdated))
             except KingbusError as error:
                 if status_of(error) == UnavailableError.status:
                     raise
@@ -145,6 +152,9 @@ class FileChanges:
                 if note.refused != statement.digests:
                     await self._write(subject, Note(said=note.said, refused=statement.digests, refused_over=held))
                 return False
+        if topic.history_keys and note.said != statement.digests:
+            history = history.extend((note.said, statement.digests), topic.history_keys, supporters)
+            await self._write(name_history(subject), history.to_note())
         if not note.is_settled_for(statement):
             await self._write(subject, Note(said=statement.digests))
         return True

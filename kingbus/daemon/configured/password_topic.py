@@ -31,6 +31,7 @@ class SourcePasswordTopic:
     """The subjects `source.password-file` and `channels.NAME.source.password-file`. Implements `Topic`."""
 
     retry_seconds_max = 300.0
+    history_keys: Collection[str] = ()
 
     def __init__(self, channels: Callable[[], Mapping[str, ChannelWithPassword]]) -> None:
         self._channels = channels

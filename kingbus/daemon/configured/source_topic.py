@@ -11,6 +11,7 @@ from kingbus import log
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.channels.described_source import DescribedSource, ReturnRefusedError, SwitchRefusedError
 from kingbus.admin.channels.source_keys import SETTLED_KEYS, list_values
+from kingbus.daemon.configured.cut_files import refuse_cut_tls
 from kingbus.daemon.configured.initial import to_stored_source_config
 from kingbus.daemon.configured.node_files import NodeFiles
 from kingbus.daemon.configured.statements import Change, Statement
@@ -48,6 +49,7 @@ class SourceTopic:
     """
 
     retry_seconds_max = 5.0
+    history_keys: Collection[str] = ()
 
     def __init__(self, channels: Callable[[], Mapping[str, ChannelWithSource]]) -> None:
         self._channels = channels
@@ -102,6 +104,8 @@ class SourceTopic:
         wanted = {key: change.text(key) for key in change.values if key != _PASSWORD}
         changed = source.list_first_changes(wanted) if change.is_first else sorted(change.changed - {_PASSWORD})
         try:
+            if change.may_be_cut and "tls.mode" in changed:
+                refuse_cut_tls(source.list_held_values()["tls.mode"])
             await source.apply(wanted, changed, change.text(_PASSWORD))
         except KingbusError as error:
             # Rolled back files may stay for weeks, and each try can hold up the source's commits.
@@ -119,11 +123,9 @@ def _read_descriptions(files: NodeFiles) -> Iterator[tuple[str, _Description]]:
     if not config.apply_changes:
         return
     for name, section in (("", config.source), *((each.name, each.source) for each in config.channels)):
-        source, password = (
-            to_stored_source_config(section, config.source_tls_options(section)),
-            files.source_password(name),
-        )
+        tls = config.source_tls_options(section)
+        source, password = to_stored_source_config(section, tls), files.source_password(name)
         if section is not None and source is not None and password is not None:
             values = list_values(source)
-            statement = Statement({**values, _PASSWORD: password})
+            statement = Statement({**values, _PASSWORD: password}, may_be_cut="mode" not in tls.model_fields_set)
             yield _name_subject(name), _Description(values, str(section.password_file or ""), statement)

@@ -38,7 +38,7 @@ class Statement:
     needs_all: bool = False
     """Whether it counts only if every voter makes it."""
     may_be_cut: bool = False
-    """Whether the file ends within the subject, so that the rest of it may be missing."""
+    """Whether the file may be cut off: it ends within a user, or names no TLS mode for a source."""
 
     @cached_property
     def digests(self) -> dict[str, str]:
@@ -77,6 +77,8 @@ class Change:
     is_first: bool
     """Whether the log has no note. Then `changed` is empty, unless the statement is news."""
     may_be_cut: bool = False
+    outdated: frozenset[str] = frozenset()
+    """The keys that have an earlier value, from members that may never have got the newer files."""
 
     def text(self, key: str) -> str:
         """Return a value or a password, or "" if the files have none."""

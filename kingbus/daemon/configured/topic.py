@@ -12,6 +12,8 @@ class Topic(Protocol):
 
     retry_seconds_max: float
     """The longest pause before a refused change is tried again."""
+    history_keys: Collection[str]
+    """The keys whose earlier values are remembered, for `Change.outdated`."""
 
     def owns(self, subject: str) -> bool:
         """Tell whether the subject is of this kind."""

@@ -21,12 +21,14 @@ async def record_replica_has_table_filter(connection: Connection, request: DumpR
     """Record in the cluster that a replica server receives only some tables (`--tables`), so that it is never promoted
     to source. The record is written before the dump begins, and renewed while the dump runs.
 
-    `nursery` runs the renewal, and must end with the dump. Raises MySQLError.
+    `nursery` runs the renewal, and must end with the dump. Raises MySQLError, also if the list is refused.
     """
     login, session = connection.account_at_login, connection.session
     if login is None or session is None or not (login.tables and request.is_server):
         return
     key = derive_server_identity(request.replica_uuid, request.server_id)
+    if login.end is None:  # A recovery has checked its own list.
+        await session.properties.administration.check_table_filter(key, login)
     note = partial(session.properties.administration.record_table_filtered_replica, key, login.name)
     await note()
     nursery.start_soon(_keep_renewing_table_filter_record, note)

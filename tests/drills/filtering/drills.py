@@ -96,7 +96,16 @@ def _seed(replica: MySQLServer, source: MySQLServer, file: Path) -> None:
 def _create_user(world: World, node: KingbusNode) -> None:
     file = world.directory / "password"
     file.write_text(_PASSWORD)
-    options = ("--role", "replication", "--tables", TABLES, "--password-file", str(file))
+    options = (
+        "--role",
+        "replication",
+        "--tables",
+        TABLES,
+        "--accept-cascades",
+        "--accept-missing-tables",
+        "--password-file",
+        str(file),
+    )
     created = node.command("user", "create", _USER, *options)
     assert created.returncode == 0, created.stderr
 

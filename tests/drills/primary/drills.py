@@ -61,7 +61,8 @@ class Drill:
         self._logins = dict.fromkeys(names, self._login)
         if FILTERED in names:
             patterns = ",".join(table.name for table in LISTS[FILTERED])
-            self._logins[FILTERED] = accounts.create_at_relay(self._cluster, "--tables", patterns, name=FILTERED)
+            only = "--tables", patterns, "--accept-missing-tables"
+            self._logins[FILTERED] = accounts.create_at_relay(self._cluster, *only, name=FILTERED)
         leader = self._cluster.leader()
         self._doors = {name: stack.enter_context(Proxy(leader.host, leader.listen_port)) for name in names}
         self._numbers = itertools.count(1)

@@ -52,7 +52,7 @@ def tables(site: Site, patterns: str = "shop.*") -> str:
 
 
 def wildcards(site: Site) -> str:
-    return tables(site, "sh*.*,!shop.drafts")
+    return tables(site, "*.*,!pay*.t")
 
 
 def queries_as(site: Site) -> str:

@@ -48,7 +48,7 @@ def test_a_filtered_replica_can_never_become_the_source(world: World, name: str,
         replica.wait_for_gtids(source.gtid_executed())
 
     source.execute("CREATE DATABASE shop")
-    attach("part", run("user create part --role replication --tables shop.*").strip())
+    attach("part", run("user create part --role replication --tables shop.* --accept-cascades").strip())
     assert second not in run("source candidates --json")
     assert REFUSAL in run(f"source failover --to {second} --promote {ADMIN_USER}", fails=True)
     assert source.value("SELECT @@read_only") in {0, "OFF"}
@@ -92,7 +92,7 @@ def test_list_of_table_filtered_replicas_survives_restoring_the_cluster_from_arc
     source.execute("CREATE DATABASE shop")
     wait_for(lambda: is_archived(lost, source, source.gtid_executed()), what="the archive")
     (node,) = lost
-    created = node.command("user", "create", "part", "--role=replication", "--tables=shop.*")
+    created = node.command("user", "create", "part", "--role=replication", "--tables=shop.*", "--accept-cascades")
     password = created.stdout.strip()
     replica.change_source(host="127.0.0.1", port=node.listen_port, user="part", password=password)
     replica.start_replica()

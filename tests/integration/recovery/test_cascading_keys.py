@@ -1,4 +1,4 @@
-"""The queries that find cascading keys work as printed, on every kind of server."""
+"""kingbus and the manual's query find the cascading keys, on every kind of server."""
 
 import re
 
@@ -37,26 +37,18 @@ def test_table_filter_warns_about_every_cascading_foreign_key_from_excluded_tabl
         assert done.returncode == 0, done.stderr
         return done.stderr
 
-    def parents(said: str) -> set[str]:
-        (query,) = re.findall("could not check .*?(SELECT .*)", said)
-        return {".".join(row) for row in source.execute(query)}
-
-    said = warnings("create", "--role=replication", "--tables=shop.*,crm.`it's é`")
-    assert parents(said) == {"crm.people", "Shop.own"}
     cluster.start_receiver(source, flavor="mariadb" if name == MARIADB else "mysql")
-    assert parents(warnings("set", "--tables=shop.c1,shop.c4")) == {"crm.it's é"}
-
     source.execute("CREATE USER reader IDENTIFIED BY 'right'")
     source.execute("GRANT SELECT ON shop.own TO reader")
     wait_for(lambda: cluster.leader().get("/binlog/files"), what="the first file")
     file = world.directory / "password"
     file.write_text("right")
     options = "--tables=shop.*", "--queries-as=reader", f"--queries-password-file={file}"
-    assert len(parents(warnings("set", *options))) == 3
+    assert "the keys are unknown" in warnings("create", "--role=replication", *options)
     source.execute("GRANT SELECT ON shop.* TO reader")
-    said = warnings("set", *options)
-    assert "crm.people" in said
-    assert "could not check" not in said
+    (parents,) = re.findall("add (.*) to --tables", warnings("set", *options))
+    assert set(parents.split(",")) == {"crm.`it's é`", "crm.people", "Shop.own"}
+    assert "cascade" not in warnings("set", "--tables=shop.c4")
 
     # From here on it is like a replica that was seeded with one database.
     for statement in ("SET foreign_key_checks = 0", "DROP DATABASE crm", "DROP DATABASE Shop"):

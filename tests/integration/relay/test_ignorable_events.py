@@ -71,7 +71,8 @@ def test_ignorable_events_pass_filters_searches_recovery_undo_and_import(world: 
 
     secret = world.directory / "password"
     secret.write_text(PASSWORD)
-    run("user", "create", "shop", "--role", "replication", "--tables", "shop.*", "--password-file", str(secret))
+    options = "--tables=shop.*", "--accept-cascades", f"--password-file={secret}"
+    run("user", "create", "shop", "--role=replication", *options)
     replica = world.server(servers.old(), "replica", server_id=2, extra=["relay_log_purge=OFF"])
     place = {"auto_position": False, "file": source.binlog_files()[0]}
     replica.change_source(host="127.0.0.1", port=node.listen_port, user="shop", password=PASSWORD, **place)

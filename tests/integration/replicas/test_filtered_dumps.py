@@ -29,7 +29,7 @@ def _relay(world: World, source: MySQLServer, flavor: str) -> KingbusCluster:
     cluster.start_listeners()
     node, secret = cluster.nodes[0], world.directory / "password"
     secret.write_text(PASSWORD)
-    options = "--role", "replication", "--tables", "shop.*", "--password-file", str(secret)
+    options = "--role", "replication", "--tables", "shop.*", "--accept-cascades", "--password-file", str(secret)
     created = node.command("user", "create", "shop", *options)
     assert created.returncode == 0, created.stderr
     return cluster

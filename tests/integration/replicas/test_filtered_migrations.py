@@ -17,7 +17,7 @@ pytestmark = pytest.mark.mysql
 def test_a_connector_gets_every_row_through_migrations_that_stop_a_replica(world: World) -> None:
     scene = make_scene(world, servers.mariadb(), extra=("binlog_format=ROW", "binlog_row_metadata=FULL"))
     source = scene.source
-    scene.create_user("orders", "--tables=shop.orders,shop.next")
+    scene.create_user("orders", "--tables=shop.orders,shop.next", "--accept-missing-tables")
     file, position = source.binlog_position()
     migrations = (
         "CREATE TABLE shop.orders (id INT PRIMARY KEY, a INT, FOREIGN KEY (a) REFERENCES shop.t (id))",

@@ -52,7 +52,7 @@ def test_a_filtered_replica_follows_every_online_schema_change(world: World, kin
     installation = getattr(servers, kind)()
     scene = make_scene(world, installation)
     source, replica = scene.source, world.server(installation, "replica", server_id=2)
-    scene.create_user("shop", "--tables=shop.orders,shop.t")
+    scene.create_user("shop", "--tables=shop.orders,shop.t", "--accept-missing-tables")
     # The key is older than the seed, and the replica has dropped it.
     for statement in (
         f"CREATE TABLE {TABLE}",

@@ -1,49 +1,62 @@
-"""`kingbus user create` and `set` point out patterns that miss, and an account that fails."""
+"""Patterns that miss are refused, and no replica gets a list that lacks the parent of a cascade."""
 
 import pytest
 
 from tests.support.installations import Installation
+from tests.support.waiting import wait_for
 from tests.support.world import World
 
-pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
+pytestmark = pytest.mark.mysql
 
 
-def test_table_filter_patterns_that_match_no_known_table_cause_a_warning(
-    world: World, installation: Installation
-) -> None:
-    source, cluster = world.relayed(installation, count=1)
+def test_a_list_that_would_leak_or_lose_changes_is_refused(world: World, modern: Installation) -> None:
+    source, cluster = world.relayed(modern, count=1)
     for statement in (
         "CREATE DATABASE crm",
-        "CREATE TABLE crm.customers (id INT)",
+        "CREATE TABLE crm.customers (id INT PRIMARY KEY)",
         "SET sql_log_bin = 0",
-        "CREATE TABLE crm.older (id INT)",
+        "CREATE TABLE crm.older (id INT, FOREIGN KEY (id) REFERENCES crm.customers (id) ON DELETE CASCADE)",
         "CREATE USER reader IDENTIFIED BY 'right'",
         "GRANT SELECT ON crm.* TO reader",
     ):
         source.execute(statement)
     cluster.wait_for_gtids(source.gtid_executed(), source)
 
-    def warnings(verb: str, *options: str) -> str:
-        done = cluster.leader().command("user", verb, "cdc", *options)
-        assert done.returncode == 0, done.stderr
+    node, file = cluster.leader(), world.directory / "password"
+
+    def run(verb: str, *options: str, status: int = 0) -> str:
+        done = node.command("user", verb, "cdc", *options)
+        assert done.returncode == status, done.stderr
         return done.stderr
 
-    said = warnings("create", "--role=replication", "--tables=shop.*,crm.older,crm.Customers")
-    assert "the source has crm.customers, which differs in case" in said
-    assert "--tables crm.older,crm.Customers matches no table in a short search" in said
-
-    file = world.directory / "password"
-    account = ("--queries-as=reader", f"--queries-password-file={file}")
+    create = "create", "--role=replication", f"--password-file={file}"
     file.write_text("wrong")
-    assert "--queries-as does not work at present" in warnings("set", *account)
-    file.write_text("right")
-    said = warnings("set", *account)
-    assert "the source has crm.customers, which differs in case" in said
-    assert "--tables shop.*,crm.Customers matches no table that reader can see" in said
-    assert "matches no" not in warnings("set", "--tables=crm.*")
+    assert "which differs in case" in run(*create, "--tables=crm.Customers", status=1)
+    assert "--accept-missing-tables" in run(*create, "--tables=crm.custmers", status=1)
+    assert "!crm.secret matches no table" in run(*create, "--tables=crm.*,!crm.secret", status=1)
+    assert "crm.older matches no table in a short search" in run(*create, "--tables=crm.older")
 
-    source.execute("USE crm")
-    source.execute("CREATE TABLE crm.p (id INT PRIMARY KEY)")
-    source.execute("ALTER TABLE crm.older ADD FOREIGN KEY (id) REFERENCES p (id) ON DELETE CASCADE")
-    assert "add crm.p to --tables" in warnings("set", "--tables=crm.older")
-    assert "cascade" not in warnings("set", "--tables=crm.older,crm.p")
+    replica = world.server(modern, "replica", server_id=2)
+
+    def attach(*, error: str = "") -> None:
+        replica.stop_replica()
+        replica.change_source(host=node.host, port=node.listen_port, user="cdc", password="wrong")
+        replica.start_replica()
+        if error:
+            wait_for(lambda: error in str(replica.replica_errors()), what=error, explain=replica.replica_errors)
+        else:
+            replica.wait_for_gtids(source.gtid_executed())
+
+    attach(error="kingbus user set cdc --accept-cascades")
+    account = "--queries-as=reader", f"--queries-password-file={file}"
+    assert "--queries-as does not work at present" in run("set", *account)
+    file.write_text("right")
+    assert "add crm.customers to --tables" in run("set", *account)
+    attach(error="add crm.customers to --tables")
+    assert "that reader can see" in run("set", "--tables=crm.customers,crm.later", status=1)
+    run("set", "--tables=crm.customers,crm.later", "--accept-missing-tables")
+    attach()
+
+    assert "--accept-cascades" in run("set", "--tables=crm.older", status=1)
+    run("set", "--tables=crm.older", "--accept-cascades")
+    assert "--accept-cascades" in run("set", "--tables=crm.old*", status=1)

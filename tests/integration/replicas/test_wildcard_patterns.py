@@ -1,7 +1,5 @@
 """A real replica whose `--tables` has wildcards and exclusions."""
 
-import re
-
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
@@ -54,14 +52,14 @@ def test_replica_with_wildcard_table_filter_gets_only_matching_non_excluded_tabl
         what="the relay to have everything",
     )
 
-    def warnings(verb: str, *options: str) -> str:
+    def run(verb: str, *options: str, status: int = 0) -> str:
         done = node.command("user", verb, "orders", *options)
-        assert done.returncode == 0, done.stderr
+        assert done.returncode == status, done.stderr
         return done.stderr
 
-    login = "--role=replication", f"--password-file={secret}"
-    said = warnings("create", *login, f"--tables={TABLES}", "--tables=!shop.typo*")
-    assert "--tables !shop.typo* matches no table" in said
+    options = "--role=replication", f"--password-file={secret}", f"--tables={TABLES}"
+    assert "--tables !shop.typo* matches no table" in run("create", *options, "--tables=!shop.typo*", status=1)
+    assert "cascade" not in run("create", *options, "--queries-as=reader", f"--queries-password-file={secret}")
     replica.change_source(host="127.0.0.1", port=node.listen_port, user="orders", password=PASSWORD, auto_position=True)
     replica.start_replica()
     expected = {name: sums for name, sums in source.checksums().items() if name in LISTED}
@@ -78,7 +76,6 @@ def test_replica_with_wildcard_table_filter_gets_only_matching_non_excluded_tabl
     assert replica.checksums() == expected
     assert not replica.execute("SHOW DATABASES LIKE 'tenant_test'")
 
-    # The printed query and the check at the source find the same parents.
     for child, parent in (
         ("shop.order_1", "shop.order_drafts"),
         ("tenant_1.orders", "shop.orders"),
@@ -88,9 +85,5 @@ def test_replica_with_wildcard_table_filter_gets_only_matching_non_excluded_tabl
         source.execute(f"DELETE FROM {child}")
         key = f"FOREIGN KEY (id) REFERENCES {parent} (id) ON DELETE CASCADE"
         source.execute(f"ALTER TABLE {child} ADD {key}")
-    (query,) = re.findall(r"SELECT DISTINCT .*;", said)
-    parents = sorted(".".join(row) for row in source.execute(query))
-    assert parents == ["shop.order_drafts", "shop.orders"]
-    said = warnings("set", "--queries-as=reader", f"--queries-password-file={secret}")
+    said = run("set", f"--tables={TABLES},!shop.order_2", status=1)
     assert "add shop.order_drafts,shop.orders to --tables, and remove any exclusion" in said
-    assert "--tables !shop.typo* matches no table that reader can see" in said

@@ -241,3 +241,13 @@ def test_without_apply_changes_the_commands_of_the_warnings_work_as_printed(worl
         assert done.returncode == 0, done.stderr
     wait_pulling(cluster, green)
     assert "differ" not in warnings(node)
+
+
+@pytest.mark.thorough
+def test_a_tls_mode_that_vanishes_from_the_file_stays_until_the_default_is_written(world):
+    source = world.server(release(MYSQL_80), "source", server_id=1)
+    cluster = start_relay(world, source, tls={"mode": "required"})
+    describe(cluster, source=section(world, address(source)))
+    wait_warning(cluster.leader(), "TLS mode has vanished")
+    describe(cluster, source=section(world, address(source), tls={"mode": "preferred"}))
+    wait_no_warning(cluster.leader())

@@ -66,7 +66,7 @@ def relayed_shop(world: World, installation: Installation, *, nodes: int) -> tup
     wait_for(lambda: cluster.leader().receiver_status()["status"] == "running", what="the receiver")
     secret = world.directory / "password"
     secret.write_text(PASSWORD)
-    options = "--role", "replication", "--tables", "shop.orders", "--password-file", str(secret)
+    options = "--role", "replication", "--tables", "shop.orders", "--accept-cascades", "--password-file", str(secret)
     created = cluster.leader().command("user", "create", "orders", *options)
     assert created.returncode == 0, created.stderr
     return source, cluster

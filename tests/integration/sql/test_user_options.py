@@ -57,12 +57,12 @@ def test_user_table_filter_and_query_account_persist_until_changed(world: World,
         with pytest.raises(pymysql.Error):
             session.cursor().execute("SELECT * FROM shop.orders")
 
-    run("user set cdc --no-queries")
+    run("user set cdc --no-queries --accept-cascades")
     replica.change_source(**login)
     replica.start_replica()
     source.execute("CREATE DATABASE early")
     replica.wait_for_gtids(source.gtid_executed())
-    run("user set cdc --tables shop.*,late.*")
+    run("user set cdc --tables shop.*,late.* --accept-cascades")
     source.execute("CREATE DATABASE late")
     wait_for(lambda: replica.has_executed(source.gtid_executed()), what="a new dump")
     assert {("early",), ("late",)} & set(replica.execute("SHOW DATABASES")) == {("late",)}

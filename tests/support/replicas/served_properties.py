@@ -62,6 +62,9 @@ class MemoryAdministration:
         self.asked.append(order)
         return self.left_out
 
+    async def check_table_filter(self, server_uuid: str, user: object) -> None:
+        pass
+
     async def record_table_filtered_replica(self, server_uuid: str, user: str) -> None:
         self.asked.append(f"filtered {server_uuid} {user}")
 

@@ -121,7 +121,7 @@ async def test_table_filter_and_query_account_options_are_refused_while_a_member
 @pytest.mark.parametrize("tables", ["a.b*", "*.b", "a.*,!a.b"])
 async def test_wildcard_and_exclusion_filters_are_refused_until_all_members_support_them(tables: str) -> None:
     pair = Pair()
-    browser, body = Browser(pair.n1), {"name": "cdc", "role": "replication"}
+    browser, body = Browser(pair.n1), {"name": "cdc", "role": "replication", "accept_missing_tables": True}
     older = MemberAttributes(member_id=pair.n2.node.id, command_version=MIN_VERSION_FOR_TABLE_WILDCARDS - 1)
     await pair.n1.node.propose(encode_command(Command(member_attributes=older)))
     assert "later version" in (await browser.refused("POST", "/users", body | {"tables": tables}))[1]
@@ -166,8 +166,8 @@ async def test_password_mistakenly_typed_in_the_user_name_is_never_stored_or_ech
     ],
 )
 async def test_the_audit_names_a_list_that_gets_wider(before: str, after: str, wider_by: list[str]) -> None:
-    browser = Browser(Pair().n2)
-    await browser.data("POST", "/users", {"name": "cdc", "role": "replication", "tables": before or None})
-    await browser.data("PUT", "/users", {"name": "cdc", "tables": after or None, "all_tables": not after})
+    browser, user = Browser(Pair().n2), {"name": "cdc", "accept_missing_tables": True}
+    await browser.data("POST", "/users", user | {"role": "replication", "tables": before or None})
+    await browser.data("PUT", "/users", user | {"tables": after or None, "all_tables": not after})
     lines = [each for each in await browser.data("GET", "/audit") if each["action"] == "widen the tables of user cdc"]
     assert [each["body"]["wider_by"] for each in lines] == wider_by
