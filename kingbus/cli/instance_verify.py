@@ -16,6 +16,7 @@ from kingbus.cli.common.options import (
     JsonOutputOption,
     TokenFileOption,
 )
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.source.logins import (
@@ -63,12 +64,12 @@ def verify(
 ) -> None:
     """Compare a server's tables and rows with the source's, while applications keep writing.
 
-    The command changes no server, and records the result in the cluster. The exit status is 0 only if every table was
+    The command changes no server, and records the result in the cluster. The exit code is 1 unless every table was
     compared and is equal. If the last line says that the result was not recorded, a suspect server stays suspect.
 
-    Differences in defaults, constraints, partitioning, engines and default collations are named too, and a suspect
-    server then stays so. Those in accounts, grants, indexes, triggers, routines, views and events count only at a
-    server that a replication filter has made suspect.
+    The exit code is 4 if the tables are equal, but definitions, accounts, grants, indexes, triggers, routines, views or
+    events differ or were not compared. A suspect server then stays so if its tables are defined differently, or if a
+    replication filter has made it suspect.
     """
     from kingbus.inputs.table_patterns import TablePatterns
     from kingbus.procedures.verify.comparison import DataComparison, VerifyOptions
@@ -105,7 +106,9 @@ def verify(
     if report.stays_suspect:
         print_stderr(f"kingbus: {report.address} has equal tables, but stays suspect")
     if report.stays_suspect or not report.is_equal:
-        raise typer.Exit(1)
+        raise typer.Exit(ExitCode.FAILED)
+    if report.objects:
+        raise typer.Exit(ExitCode.NOT_EXACT)
 
 
 def _count_verdicts(verdicts: Iterable[str]) -> str:

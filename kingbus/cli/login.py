@@ -4,7 +4,6 @@ The CA is taken from --ca, from the cluster key of this machine's node, or from 
 fingerprint.
 """
 
-import sys
 import time
 from collections.abc import Iterator
 from dataclasses import replace
@@ -20,6 +19,7 @@ from kingbus.cli.common.connection import is_http_url
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import read_token_option
 from kingbus.cli.common.options import TokenFileOption
+from kingbus.cli.common.outcomes import ask, is_on_terminal
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.cli.common.trust import build_admin_tls_settings
 from kingbus.cli.config.file import cluster_key_file_path, load_config_or_print_problems
@@ -164,14 +164,13 @@ def _confirm_fingerprint(url: str, found: list[str], fingerprint: str) -> str:
                 hint="another server may be answering; compare with `kingbus ca show` on a member",
             )
         return expected
-    if not sys.stdin.isatty():
+    if not is_on_terminal():
         raise UsageError(
             f"the certificate of {url} is not signed by an authority that this system trusts",
             hint="give --ca, or --fingerprint as `kingbus ca show --config FILE` prints it on a member",
         )
     print_stderr(f"The cluster's authority has the fingerprint {found[0]}.")
-    if not typer.confirm("Does `kingbus ca show` on a cluster member print the same fingerprint?", err=True):
-        raise typer.Abort
+    ask("Does `kingbus ca show` on a cluster member print the same fingerprint?")
     return found[0]
 
 
@@ -187,7 +186,7 @@ def _verify_and_build_login(url: str, tls: ClientTls | None, token: str) -> logi
                 reply = api.get_authority() if tls is not None else None
                 identity = _wait_for_cluster_identity(api, waits=len(members) > 1)
             except AdminApiError as error:
-                if error.status != 401 or token or not sys.stdin.isatty():
+                if error.status != 401 or token or not is_on_terminal():
                     raise
                 token = typer.prompt("Token, or NAME:PASSWORD of an account", hide_input=True, err=True).strip()
                 continue

@@ -63,6 +63,8 @@ class TransactionTimes:
     """
     received_time: Int64Array
     """The time by which the relay had received the transaction; 0 if unknown."""
+    arrival_time: Int64Array
+    """When the transaction reached a relay that was caught up; 0 if unknown."""
 
 
 def estimate_commit_times(
@@ -121,6 +123,7 @@ def read_transaction_times(
         was_replicated_to_source=is_replicated,
         may_have_committed_later=~is_timed,
         received_time=received,
+        arrival_time=arrived,
     )
 
 

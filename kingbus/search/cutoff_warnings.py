@@ -5,12 +5,16 @@ This module does no I/O.
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from typing import Final
 
 import numpy as np
 
 from kingbus.binlog.gtid import format_gtid
 from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.search.commit_times import MICROSECONDS_PER_SECOND, BoolArray, TransactionTimes
+
+_ARRIVAL_MICROSECONDS_MAX: Final = 250_000
+"""How long a commit may take to reach a relay that is caught up."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +102,7 @@ class RecoveryCutoffWarningBuilder:
         recovery, and note those that may have been committed by the requested time.
         """
         self._next = self._next or _TimedTransaction(batch, times, place)
-        is_early = np.minimum(times.commit_time, times.first)[place:] <= self.limit
+        is_early = _may_be_committed_by(times, self.limit)[place:]
         if not self._is_past:
             early = _count_leading_true(is_early)
             if early:
@@ -134,6 +138,10 @@ class RecoveryCutoffWarningBuilder:
             )
         if last is None or not last.batch_commit_times.may_have_committed_later[last.index_in_batch]:
             return ""
+        # The log is in the order of commits, so the next transaction bounds the time of this one.
+        after = self._next
+        if after and after.batch_commit_times.commit_time[after.index_in_batch] <= self.limit:
+            return ""
         if self._is_skipped or 0 < last.batch_commit_times.received_time[last.index_in_batch] <= self.limit:
             return ""
         return (
@@ -160,6 +168,20 @@ class RecoveryCutoffWarningBuilder:
                 "committed by the requested time"
             )
         return ""
+
+
+def _may_be_committed_by(times: TransactionTimes, limit: int) -> BoolArray:
+    """Tell for each transaction whether there is a reason to think that it was committed by the time `limit`.
+
+    Where only the second is logged, a busy source has transactions around any time. Those that reached the relay in
+    the second in which they began are placed by their arrival. A whole second as the limit asks for no more precision.
+    """
+    earliest, arrival = np.minimum(times.commit_time, times.first), times.arrival_time
+    is_rounded = times.latest_commit_time > np.maximum(times.commit_time, limit)
+    is_prompt = (arrival > 0) & (arrival <= earliest + MICROSECONDS_PER_SECOND + _ARRIVAL_MICROSECONDS_MAX)
+    is_clear = arrival > limit + (_ARRIVAL_MICROSECONDS_MAX if limit % MICROSECONDS_PER_SECOND else 0)
+    is_later: BoolArray = (earliest > limit) | (is_rounded & ((earliest == limit) | (is_prompt & is_clear)))
+    return ~is_later
 
 
 def _count_leading_true(flags: BoolArray) -> int:

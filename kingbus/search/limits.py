@@ -2,7 +2,7 @@
 lags behind its source.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from enum import StrEnum
 from typing import Any, Final
@@ -38,6 +38,17 @@ class SearchWarningCode(StrEnum):
 
 SearchWarnings = dict[SearchWarningCode, str]
 """The warnings of a binlog search, as a mapping from warning code to message. Empty messages are ignored."""
+
+
+def may_have_missed(codes: Collection[str], given: Mapping[str, str]) -> bool:
+    """Tell whether a search for the conditions `given` may be incomplete, by the `codes` of its warnings.
+
+    Unknown codes count too. If a search with a beginning needs the archive, `NO_ARCHIVE` comes with `BEFORE_LOG`.
+    """
+    harmless = {SearchWarningCode.XA_ROLLED_BACK, SearchWarningCode.XA_PREPARED, SearchWarningCode.NOT_LOGGED}
+    if given.keys() & {"from", "gtid", "time"}:
+        harmless.add(SearchWarningCode.NO_ARCHIVE)
+    return not harmless.issuperset(codes)
 
 
 def join_search_warnings(limits: SearchWarnings) -> str:

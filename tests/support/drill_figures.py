@@ -11,13 +11,11 @@ SHARES = (_REFUSED, _PLAIN), (_WARNED, _RIGHT)
 _KINDS = {
     "filled or rewritten": "a backfill",
     "older row": "writes to a changed column",
-    "rows or more": "a bulk update",
+    "many rows": "a bulk update",
     "since the mistake": "a schema change",
     "has no key": "a table without a key",
     "trigger": "triggers",
-    "former order": "the order of columns",
     "names only the position": "a backup without GTIDs",
-    "no row could be compared": "an uncompared backup",
     "as if what was left out": "dependent transactions",
     "met other rows": "doubtful transactions",
 }

@@ -1,6 +1,5 @@
 """`kingbus binlog ...`: lists a node's binlog files and their events, and purges files."""
 
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -23,6 +22,7 @@ from kingbus.cli.common.options import (
     JsonOutputOption,
     TokenFileOption,
 )
+from kingbus.cli.common.outcomes import ask
 from kingbus.cli.common.output import (
     format_channel_suffix,
     print_prose,
@@ -99,7 +99,7 @@ def purge(
     """Purge binlog files on all members, except the files that replicas are reading.
 
     The command warns about disconnected replicas that still need one of the files, and about a time without a zone if
-    this machine is not on UTC. On a terminal, it then asks for confirmation.
+    this machine is not on UTC. It then asks for confirmation, and without a terminal it needs --yes.
     """
     if bool(to) == bool(before):
         raise UsageError("give either --to FILE or --before TIME")
@@ -110,8 +110,8 @@ def purge(
     until: PurgeBinlogs = {"to": to} if to else {"before": before}
     with create_admin_client(admin, token_file) as api:
         is_needed = _warn_of_replicas_needing_files(api, channel, until)
-        if (is_needed or is_ambiguous) and not yes and is_on_terminal():
-            typer.confirm("Purge nevertheless?", abort=True, err=True)
+        if is_needed or is_ambiguous:
+            ask("Purge nevertheless?", yes=yes)
         files = api.post_binlog_purge(until, gtids=as_json, channel=channel)
     if note := warning_about_unpurged_files(to, [each["name"] for each in files]):
         print_stderr(f"kingbus: warning: {note}")
@@ -185,11 +185,6 @@ def _warn_of_replicas_needing_files(api: AdminClient, channel: str, until: Purge
             "is being purged"
         )
     return bool(lost)
-
-
-def is_on_terminal() -> bool:
-    """Return whether stdin and stderr are a terminal, so that the user can be asked for confirmation."""
-    return sys.stdin.isatty() and sys.stderr.isatty()
 
 
 @binlog_group.command()

@@ -19,6 +19,7 @@ from kingbus.cli.common.options import (
     JsonOutputOption,
     TokenFileOption,
 )
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, report_change, show_json, show_table
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.gtid_texts import shorten_gtid_sets
@@ -48,7 +49,7 @@ def export(
     as_json: JsonOutputOption = False,
 ) -> None:
     """Copy binlog files to a directory, byte-identical to the source's. Repeat the command to resume or extend an
-    export.
+    export. The exit code is 4 if transactions are missing in or between the files.
     """
     from kingbus.cli.binlog import export_writer
 
@@ -72,6 +73,8 @@ def export(
         missing = shorten_gtid_sets(str(file.missing_gtids_before), whole="kingbus binlog list --json")
         text = f"kingbus: the transactions of an accepted gap are missing before binlog file {file.name}"
         print_stderr(f"{text}: {missing}" if missing else text)
+    if gaps or not all(file.has_all_events for file in files):
+        raise typer.Exit(ExitCode.NOT_EXACT)
 
 
 def _parse_gtid_option(text: str) -> GtidSet | None:

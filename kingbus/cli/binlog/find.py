@@ -20,6 +20,7 @@ from kingbus.cli.common.options import (
     TokenFileOption,
     is_explicit_admin_url,
 )
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, print_stdout, report_change, show_json, show_table
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.selection import (
@@ -78,9 +79,13 @@ def find(
         ),
     ] = None,
     limit: Annotated[
-        int,
-        typer.Option("--limit", parser=option_values.parse_positive_count, help="Stop after this many transactions."),
-    ] = DEFAULT_RESULT_LIMIT,
+        int | None,
+        typer.Option(
+            "--limit",
+            parser=option_values.parse_positive_count,
+            help=f"Stop after this many transactions (default: {DEFAULT_RESULT_LIMIT}).",
+        ),
+    ] = None,
     data_dir: Annotated[
         Path | None,
         typer.Option("--data-dir", help="Search a stopped node's data directory instead of a running node."),
@@ -93,7 +98,12 @@ def find(
 ) -> None:
     """Find transactions in the relay's binlog files and the archive by time, GTID, table, connection, statement or
     size.
+
+    The exit code is 4 if the search may have missed a transaction.
     """
+    from kingbus.health.released_texts import derive_search_warning_codes
+    from kingbus.search.limits import may_have_missed
+
     require_data_dir_with_key_file(key_file, data_dir)
     texts = {"time": time, "from": since, "to": until}
     times = {name: parse_time_option(f"--{name}", text) if text else None for name, text in texts.items()}
@@ -102,8 +112,7 @@ def find(
     given |= {"min_rows": str(min_rows or ""), "connection": str(connection or "")}
     given = {name: text for name, text in given.items() if text}
     transactions: list[dict[str, Any]] = []
-    warning: str | None = None
-    primary = ""
+    most, primary = limit or DEFAULT_RESULT_LIMIT, ""
     with show_progress_bar() as update:
 
         def take(line: Mapping[str, Any]) -> None:
@@ -113,12 +122,11 @@ def find(
                 update(completed=line["read"], total=line["size"])
 
         if data_dir is not None:
-            is_cut, warning = _search_binlog_in_data_directory(data_dir, key_file, channel, given, limit, take)
+            last = _search_binlog_in_data_directory(data_dir, key_file, channel, given, most, take)
         else:
             with create_admin_client(admin, token_file) as api:
-                last = _search_binlog_via_admin_api(api, channel, given, limit, take)
+                last = _search_binlog_via_admin_api(api, channel, given, most, take)
                 primary = _ask_for_source_address(api, channel) if transactions else ""
-            is_cut, warning = last["is_cut"], last["warning"]
     if any(each["rows"] is not None and each["rows"] < (min_rows or 0) for each in transactions):
         raise KingbusError(
             "the node is too old for --min-rows", hint="Upgrade the node, or name a newer node with --admin."
@@ -130,14 +138,16 @@ def find(
             if found is not None:
                 print_stdout(f"{name} {found.isoformat(sep=' ')} is {format_utc_time(found)}")
         _print_transactions(transactions)
-    if warning:
-        print_stderr(f"kingbus: {warning}")
-    if is_cut:
-        print_stderr(f"kingbus: stopped after {limit}; there may be more transactions, so raise --limit")
+    if last["warning"]:
+        print_stderr(f"kingbus: {last['warning']}")
+    if last["is_cut"]:
+        print_stderr(f"kingbus: stopped after {most}; there may be more transactions, so raise --limit")
     other = admin if is_explicit_admin_url(admin) else ""
     options = {"--channel": channel, "--admin": other, "--token-file": token_file, **current_https_options()}
     if data_dir is None and (advice := suggest_follow_up_command(transactions, options, primary)):
         report_change(advice, as_json=as_json)
+    if (last["is_cut"] and limit is None) or may_have_missed(derive_search_warning_codes(last), given):
+        raise typer.Exit(ExitCode.NOT_EXACT)
 
 
 def _ask_for_source_address(api: AdminClient, channel: str) -> str:
@@ -173,14 +183,12 @@ def _search_binlog_in_data_directory(
     given: Mapping[str, str],
     limit: int,
     take: Callable[[Mapping[str, Any]], None],
-) -> tuple[bool, str]:
-    """Search the binlog in a stopped node's data directory, passing results to `take`. Return whether the search
-    stopped at `limit` transactions, and a warning text or "".
-    """
+) -> dict[str, Any]:
+    """Search the binlog in a stopped node's data directory, pass the results to `take`, and return the summary."""
     import trio
 
     from kingbus.cli.binlog.file_sources import DataDirectoryBinlogFiles
-    from kingbus.search.limits import join_search_warnings
+    from kingbus.search.limits import warnings_as_json
     from kingbus.search.question import SearchOptionError, SearchRequest, run_search_request
 
     async def take_all(lines: Sequence[Mapping[str, Any]]) -> None:
@@ -192,11 +200,12 @@ def _search_binlog_in_data_directory(
     except SearchOptionError as error:
         raise UsageError(str(error), hint=error.hint) from error
 
-    async def search_binlog(log: ReadableBinlog) -> tuple[bool, str]:
+    async def search_binlog(log: ReadableBinlog) -> dict[str, Any]:
         answered = await run_search_request(log, question, take_all)
         stopped = "only what this node received before it stopped was searched, not the archive"
-        warnings = [stopped if answered.is_empty else "", join_search_warnings(answered.search_warnings)]
-        return answered.is_cut, "; ".join(filter(None, warnings))
+        last = warnings_as_json(answered.search_warnings)
+        warnings = [stopped if answered.is_empty else "", last["warning"]]
+        return last | {"is_cut": answered.is_cut, "warning": "; ".join(filter(None, warnings))}
 
     with DataDirectoryBinlogFiles(data_dir, key_file, channel) as directory:
         return trio.run(search_binlog, directory.log)

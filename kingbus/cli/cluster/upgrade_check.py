@@ -13,6 +13,7 @@ from kingbus.admin.status.open_members import mixed_auth_warning, probe_auth_req
 from kingbus.api_types import ClusterMemberData, MemberStatusData
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stdout, show_json, show_table
 from kingbus.errors import KingbusError
 from kingbus.health.released_texts import iter_member_problems
@@ -69,7 +70,7 @@ def upgrade_check(
         for warning in warnings:
             print_stdout("", f"Warning: {warning}")
     if not ready:
-        raise typer.Exit(1)
+        raise typer.Exit(ExitCode.FAILED)
 
 
 def _fetch_member_states(admin: str, token_file: Path | None) -> tuple[list[MemberUpgradeState], list[str]]:

@@ -11,6 +11,7 @@ import typer
 
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, TokenFileOption
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.cli.config.file import load_config_or_print_problems
 
@@ -27,7 +28,7 @@ def reload(admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOptio
     for each in left:
         print_stderr(f"kingbus: {each}")
     if left:
-        raise typer.Exit(1)
+        raise typer.Exit(ExitCode.FAILED)
     print_stdout(f"the node at {api.url} has read its files again")
 
 

@@ -20,9 +20,11 @@ from kingbus.cli.common.options import (
     JsonOutputOption,
     TokenFileOption,
 )
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_fields, show_json
 from kingbus.cli.recover import recoveries
 from kingbus.cli.recover.options import (
+    AcceptInexactOption,
     EndAfterGtidOption,
     EndBeforeGtidOption,
     EndTimeOption,
@@ -55,6 +57,7 @@ if TYPE_CHECKING:
     from kingbus.binlog.gtid import GtidSet
     from kingbus.inputs.addresses import Address
     from kingbus.procedures.recovery.backup import BackupContents
+    from kingbus.procedures.recovery.planning import RecoveryOptions
     from kingbus.procedures.recovery.runner import PointInTimeRecovery
     from kingbus.procedures.recovery.target import RestoredServer
 
@@ -124,6 +127,7 @@ def plan(
     only: OnlyTablesOption = None,
     list_dependent: ListDependentOption = False,
     accept_dependent: AcceptDependentOption = False,
+    accept_inexact: AcceptInexactOption = False,
     discard_gtids: DiscardGtidsOption = None,
     listener: RelayListenerOption = None,
     last_received: LastReceivedOption = False,
@@ -139,7 +143,7 @@ def plan(
     """
     # `kingbus recover plan` ignores these options. It accepts them only so that the same command line also works for
     # `kingbus recover run`.
-    del accept_dependent, discard_gtids, last_received
+    del accept_dependent, accept_inexact, discard_gtids, last_received
     omitted = OmittedTransactions(without, without_from, without_to, without_table, without_connection)
     end = parse_recovery_target_options(before, after, until, is_implied=bool(omitted))
     from kingbus.binlog.gtid import GtidSet
@@ -247,7 +251,7 @@ def plan(
     warnings += (f"{doubt}. `recover run` needs --accept-dependent" for doubt in doubts)
     warnings += (each.warning for each in migrations.data_migrations if not each.is_evidence)
     warnings += scope.warnings if scope else []
-    warnings += recovery_target_warnings({**found, "certain": True})
+    warnings += recovery_target_warnings(found)
     if scope is not None and scope.added_patterns:
         print_stderr(f"kingbus: {related_tables_added_message(scope.added_patterns)}")
     show_json(found) if as_json else _print_recovery_plan(found, left_out)
@@ -257,7 +261,7 @@ def plan(
         print_stderr(
             "kingbus: the backup lacks transactions that are in neither log nor archive (restore a later backup)"
         )
-        raise typer.Exit(1)
+        raise typer.Exit(ExitCode.FAILED)
 
 
 @recover_group.command()
@@ -277,6 +281,7 @@ def run(
     backup_gtids: BackupGtidsOption = None,
     backup: BackupPathOption = None,
     accept_dependent: AcceptDependentOption = False,
+    accept_inexact: AcceptInexactOption = False,
     discard_gtids: DiscardGtidsOption = None,
     listener: RelayListenerOption = None,
     last_received: LastReceivedOption = False,
@@ -289,7 +294,8 @@ def run(
     the relay.
 
     Repeat the command after any interruption. If --backup names a dump, the server's rows are counted and compared with
-    the dump. The last line says whether the data is exactly as it was at the chosen point.
+    the dump. It exits with 0 only if the data is exactly as it was at the chosen point. It refuses a doubt that it has
+    beforehand, and exits with 4 after a doubt that was accepted or that shows only at the end.
     """
     if last_received and not until:
         raise UsageError("--last-received goes with --until")
@@ -310,6 +316,7 @@ def run(
         backup=restored,
         discardable_gtids=None if discard_gtids is None else _parse_gtid_set_option(discard_gtids, "--discard-gtids"),
         accepts_dependent_changes=accept_dependent,
+        accepts_inexact_result=accept_inexact,
         channel=channel,
         relay_addresses=[_parse_listener_address(text) for text in listener or []],
         may_end_at_last_received=last_received,
@@ -330,6 +337,8 @@ def run(
         recovery = PointInTimeRecovery(
             api, server, options, report=lambda text: print_stderr(f"kingbus: {text}"), shown=shown
         )
+        if behind:
+            recovery.verification.report_and_keep_warnings(behind)
         try:
             done = recovery.run()
         except KeyboardInterrupt:
@@ -338,10 +347,12 @@ def run(
                 f"{server.address} may continue to replicate, up to the recovery's end point"
             )
             raise
-        copying, cautions = _instructions_to_copy_tables_back(api, channel, server, recovery, options.table_patterns)
+        copying, cautions = _instructions_to_copy_tables_back(api, server, recovery, options, done)
+    warnings = recovery.verification.warnings
     if behind:
-        behind += f". Once it has caught up, repeat the command with this as the backup: --backup-gtids '{done['end']}'"
-    warnings = [*filter(None, [behind]), *recovery.verification.warnings]
+        warnings[0] += (
+            f". Once it has caught up, repeat the command with this as the backup: --backup-gtids '{done['end']}'"
+        )
     if is_read_by_script(as_json=as_json):
         for caution in cautions:
             print_stderr(f"kingbus: warning: {caution}")
@@ -350,6 +361,8 @@ def run(
         _print_recovery_json(server, done, recovery, warnings, copying)
     else:
         _print_recovery_result(server, done, recovery, warnings, options.table_patterns, copying=copying)
+    if warnings:
+        raise typer.Exit(ExitCode.NOT_EXACT)
 
 
 def _print_recovery_json(
@@ -387,7 +400,11 @@ def _print_failure_as_json() -> Iterator[None]:
 
 
 def _instructions_to_copy_tables_back(
-    api: AdminClient, channel: str, server: RestoredServer, recovery: PointInTimeRecovery, only: Sequence[str]
+    api: AdminClient,
+    server: RestoredServer,
+    recovery: PointInTimeRecovery,
+    options: RecoveryOptions,
+    done: RecoveryPlanData,
 ) -> tuple[list[str], list[str]]:
     """After `kingbus recover run --only`, return the lines that tell the operator how to copy the recovered tables from
     the restored server back to the source, and separately the cautions among them. Without --only, there
@@ -398,14 +415,15 @@ def _instructions_to_copy_tables_back(
     from kingbus.procedures.recovery.copy_back import (
         build_copy_back_commands,
         list_copy_back_warnings,
+        may_have_newer_rows,
         select_renames_for_copy_back,
         warn_of_rounding,
     )
     from kingbus.procedures.recovery.evidence import format_first_names
 
-    cautions = list(recovery.cautions)
+    cautions, channel, only = list(recovery.cautions), options.channel, options.table_patterns
+    floats = server.list_tables_with_float_columns()
     if not recovery.wanted:
-        floats = server.list_tables_with_float_columns()
         cautions += warn_of_rounding(floats.intersection(server.list_user_tables_and_sequences()))
         return [f"Caution: {text}" for text in cautions], cautions
     source = Address(host="SOURCE", port=3306)
@@ -418,16 +436,26 @@ def _instructions_to_copy_tables_back(
     others = {old: new for old, new in recovery.renamed.items() if old not in followed}
     names = format_first_names([str(followed.get(table, table)) for table in tables])
     cautions += list_copy_back_warnings(tables, server, only=only, unapplied=recovery.unapplied, renamed=others)
-    lines = [
-        f"Compare your data. The commands below replace {names} at the source:",
-        (
-            "rows, triggers and foreign keys, and with them whatever was changed there after that "
-            "end point of the recovery."
-        ),
-        *(f"Caution: {text}" for text in cautions),
-        *(f"  {line}" for line in build_copy_back_commands(tables, server, source, followed)),
-    ]
-    return lines, cautions
+    lines = [f"Caution: {text}" for text in cautions]
+    if floats.intersection(tables):
+        return [
+            "No command for copying the tables back is shown, because a dump would change values.",
+            *lines,
+        ], cautions
+    mistake = options.recovery_target.get("before") or ""
+    is_aside = may_have_newer_rows(api, channel, {*tables, *followed.values()}, end=done["end"], mistake=mistake)
+    if is_aside:
+        heading = (
+            f"Compare your data. The source may have newer rows in {names}, so the commands below replace nothing.",
+            "They load the tables into a new schema at the source. Take the lost rows from there.",
+        )
+    else:
+        heading = (
+            f"Compare your data. The commands below replace {names} at the source:",
+            "rows, triggers and foreign keys. Let nothing write to these tables until they have run.",
+        )
+    commands = build_copy_back_commands(tables, server, source, followed, is_aside=is_aside)
+    return [*heading, *lines, *(f"  {line}" for line in commands)], cautions
 
 
 def _print_recovery_result(

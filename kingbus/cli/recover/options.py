@@ -65,6 +65,10 @@ OnlyTablesOption = Annotated[
     list[str] | None,
     typer.Option("--only", help="Apply only these tables: 'DB.TABLE,DB.PREFIX*,!DB.EXCLUDED'; may be repeated."),
 ]
+AcceptInexactOption = Annotated[
+    bool,
+    typer.Option("--accept-inexact", help="Go on although the result may not be exact. The exit code is then 4."),
+]
 TargetOption = Annotated[
     str, typer.Option("--target", help=f"The restored server: HOST:PORT with --as, or {SERVER_URL_FORMAT_TEXT}.")
 ]

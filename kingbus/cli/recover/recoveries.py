@@ -16,8 +16,10 @@ from kingbus.cli.common.options import (
     JsonOutputOption,
     TokenFileOption,
 )
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json, show_table
 from kingbus.cli.recover.options import (
+    AcceptInexactOption,
     EndAfterGtidOption,
     EndBeforeGtidOption,
     EndTimeOption,
@@ -35,6 +37,7 @@ from kingbus.cli.recover.options import (
     parse_only_table_patterns,
     parse_recovery_target_options,
 )
+from kingbus.errors import UnacceptedRiskError
 
 RECOVERY_TABLE_COLUMNS = {"name": "NAME", "time": "ENDS AT", "file": "FILE", "position": "POS", "expires": "EXPIRES"}
 _TABLE_PATTERNS_UNCHECKED_WARNING = (
@@ -60,6 +63,7 @@ def begin(
     tls: Annotated[
         bool, typer.Option("--tls", help="Print statements with TLS, even if the node does not seem to offer it.")
     ] = False,
+    accept_inexact: AcceptInexactOption = False,
     channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFileOption = None,
@@ -85,6 +89,7 @@ def begin(
         )
     from kingbus.binlog.gtid import iter_gtid_strings
     from kingbus.inputs.addresses import Address
+    from kingbus.procedures.mistakes.data_migrations import ACCEPT_INEXACT_OPTION
     from kingbus.procedures.recovery.checks import locally_written_gtids, missing_commits_before_target_error
     from kingbus.procedures.recovery.planning import (
         PLAN_REQUEST_SECONDS_MAX,
@@ -101,7 +106,7 @@ def begin(
     login = None
     if target or user is not None:
         login = TargetLogin(user, target, target_password_file, reads_stdin=omitted.reads_stdin)
-    warnings = [_TABLE_PATTERNS_UNCHECKED_WARNING] if tables else []
+    warnings: list[str] = []
     with create_admin_client(admin, token_file) as api:
 
         def plan_with(fields: PlanRecovery) -> RecoveryPlanData:
@@ -129,29 +134,37 @@ def begin(
         tls = tls or is_tls_offered(api, dialect)
         if left_out := omitted.find_gtids_to_omit(api, channel, end):
             end["without"] = encode_gtids_for_request(left_out)
-            warnings += skipped_transaction_warnings(plan_with({"backup_gtids": ""}))
             if dialect.is_mariadb:
                 end["empties"] = True
+        if left_out or until:
+            plan = plan_with({"backup_gtids": ""})
+            doubts = plan.get("doubt"), missing_commits_before_target_error(plan)
+            warnings += [*skipped_transaction_warnings(plan), *map(str, filter(None, doubts))]
+        if warnings and not accept_inexact:
+            raise UnacceptedRiskError(
+                f"the result may not be exact: {'; '.join(warnings)}", option=ACCEPT_INEXACT_OPTION
+            )
         recovery = api.post_recoveries(end, channel=channel, seconds=PLAN_REQUEST_SECONDS_MAX)
-    if error := missing_commits_before_target_error(recovery):
-        print_stderr(f"kingbus: {error}")
-    for warning in warnings:
+    for warning in [*warnings, *([_TABLE_PATTERNS_UNCHECKED_WARNING] if tables and not login else [])]:
         print_stderr(f"kingbus: warning: {warning}")
     if as_json:
         show_json(recovery)
-        return
-    for gtid in () if dialect.is_mariadb else iter_gtid_strings(left_out):
-        print_stdout(" ".join(f"{statement};" for statement in dialect.skip_transaction_statements(gtid)))
-    host, port = HOST_PLACEHOLDER, 3306
-    if recovery["addresses"]:
-        node = Address.parse(recovery["addresses"][0])
-        host, port = node.host, node.port
-    print_stdout(f"{dialect.attach(host, port, recovery['user'], recovery['password'], tls=tls)};")
-    print_stdout(f"{dialect.start};")
-    print_stderr(
-        f"kingbus: for this recovery the log ends with {escape_and_truncate(recovery['end']['gtid_set'], 500)}; when "
-        f"the server has that GTID set, run: {dialect.stop_replica_statement}; {dialect.reset_replica_all_statement}"
-    )
+    else:
+        for gtid in () if dialect.is_mariadb else iter_gtid_strings(left_out):
+            print_stdout(" ".join(f"{statement};" for statement in dialect.skip_transaction_statements(gtid)))
+        host, port = HOST_PLACEHOLDER, 3306
+        if recovery["addresses"]:
+            node = Address.parse(recovery["addresses"][0])
+            host, port = node.host, node.port
+        print_stdout(f"{dialect.attach(host, port, recovery['user'], recovery['password'], tls=tls)};")
+        print_stdout(f"{dialect.start};")
+        last = escape_and_truncate(recovery["end"]["gtid_set"], 500)
+        print_stderr(
+            f"kingbus: for this recovery the log ends with {last}; when the server has that GTID set, run: "
+            f"{dialect.stop_replica_statement}; {dialect.reset_replica_all_statement}"
+        )
+    if warnings:
+        raise typer.Exit(ExitCode.NOT_EXACT)
 
 
 def list_recoveries(

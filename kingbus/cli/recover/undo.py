@@ -21,6 +21,7 @@ from kingbus.cli.common.options import (
     TokenFileOption,
     is_explicit_admin_url,
 )
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json, show_table
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.selection import (
@@ -35,6 +36,7 @@ from kingbus.cli.common.selection import (
 from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT
 from kingbus.cli.common.trust import current_https_options
 from kingbus.cli.recover.options import (
+    AcceptInexactOption,
     format_exactness_verdict,
     format_proof,
     format_transactions_since,
@@ -116,6 +118,7 @@ def undo(
             "rows, and save those rows' keys to a file.",
         ),
     ] = False,
+    accept_inexact: AcceptInexactOption = False,
     values_only: Annotated[
         bool,
         typer.Option(
@@ -140,7 +143,8 @@ def undo(
     """Revert the row changes of transactions on the running source.
 
     The command selects the transactions that `binlog find` lists for the same GTIDs, times, tables and connection.
-    Without --apply it only reads. If it refuses, it changes nothing and exits with 1.
+    Without --apply it only reads. If the result would not be exact, it changes nothing and exits with 1, unless an
+    option accepts that risk. It then exits with 4.
     """
     user, address = parse_login(user, target)
     given = build_binlog_search_conditions(since, until, table, connection)
@@ -148,7 +152,7 @@ def undo(
         raise UsageError("name the transactions: by GTID, or by --from, --to, --table or --connection")
     named = parse_gtid_arguments(gtids, "GTID") if gtids else None
     from kingbus.inputs.addresses import Address
-    from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT_CLI_FLAG
+    from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT_CLI_FLAG, ACCEPT_INEXACT_OPTION
     from kingbus.procedures.mistakes.history import StoredBinlogApiClient
     from kingbus.procedures.mistakes.selection import TransactionSelection
     from kingbus.procedures.undo.announcement import announce_undo
@@ -168,6 +172,7 @@ def undo(
         ASSUME_UNALTERED_OPTION: assume_unaltered,
         VALUES_ONLY_OPTION: values_only,
         ACCEPT_DEPENDENT_CLI_FLAG: accept_dependent,
+        ACCEPT_INEXACT_OPTION: accept_inexact,
     }
     options = UndoOptions(
         transaction_selection=TransactionSelection(gtids=named, search_conditions=given),
@@ -231,7 +236,9 @@ def undo(
         if report.instead:
             print_stderr("To get the former data, restore a backup on another server, and then:")
             print_stderr(f"  {report.instead}")
-        raise typer.Exit(1)
+        raise typer.Exit(ExitCode.FAILED)
+    if not report.exact:
+        raise typer.Exit(ExitCode.NOT_EXACT)
 
 
 def _verb_for(report: UndoReport) -> str:

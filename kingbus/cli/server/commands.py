@@ -20,6 +20,7 @@ from kingbus.cli.common.options import (
     PasswordFileOption,
     TokenFileOption,
 )
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import (
     format_channel_suffix,
     print_stderr,
@@ -208,7 +209,7 @@ def check(
     else:
         show_report(report)
     if not report["ok"]:
-        raise typer.Exit(1)
+        raise typer.Exit(ExitCode.FAILED)
 
 
 def show_replicas(replicas: list[ReplicaData]) -> None:

@@ -8,6 +8,7 @@ import typer
 from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import JsonOutputOption, PasswordFileOption
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_prose, print_stdout, show_json
 from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
 from kingbus.cli.source.options import (
@@ -99,7 +100,7 @@ def check(
     else:
         _print_check_results(address, checks, is_fit=is_fit)
     if not is_fit:
-        raise typer.Exit(1)
+        raise typer.Exit(ExitCode.FAILED)
 
 
 async def _run_source_checks(

@@ -8,6 +8,7 @@ import typer
 from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import format_channel_suffix, print_stdout
 from kingbus.cli.source.logins import build_operator_account, show_notes
 from kingbus.cli.source.roles import working
@@ -57,5 +58,5 @@ def review(
         found = SourceReview(member=member, channel=channel, account=account).run(source)
     show_notes(found.list_notes(), channel)
     if found.leftovers:
-        raise typer.Exit(1)
+        raise typer.Exit(ExitCode.FAILED)
     print_stdout(f"{source} is not known to lack any settings, accounts or scheduled events of a former source")

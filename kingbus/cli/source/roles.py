@@ -17,6 +17,7 @@ from kingbus.cli.common.options import (
     LazyAdminUrlOption,
     TokenFileOption,
 )
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.cli.source.logins import (
     AdminUserOption,
@@ -189,7 +190,7 @@ def working(channel: str) -> Iterator[ExitStack]:
         sys.stdout.flush()
         print_stderr(f"kingbus: {error}. To rebuild it:")
         print_stderr(f"  {add_channel_option_to_commands(error.hint, channel)}")
-        raise typer.Exit(1) from error
+        raise typer.Exit(ExitCode.FAILED) from error
     except KingbusError as error:
         sys.stdout.flush()
         error.hint = add_channel_option_to_commands(error.hint, channel)

@@ -11,6 +11,7 @@ from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import label_restore_summary_fields
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import ClusterKeyFileOption, ConfigFileOption, JsonOutputOption, TokenFileOption
+from kingbus.cli.common.outcomes import is_on_terminal
 from kingbus.cli.common.output import print_stderr, print_stdout, report_change, show_fields, show_json
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.work_left import print_remaining_steps
@@ -266,7 +267,7 @@ def restore(
 
 def _confirm_node_name(name: str, given: str) -> None:
     if not given:
-        if not sys.stdin.isatty():
+        if not is_on_terminal():
             raise UsageError("nothing was changed: without a terminal, give the node's name with --yes-i-am")
         sys.stderr.write(
             "The other members are abandoned: data that only they have is lost, and if a majority"

@@ -1,9 +1,9 @@
 """Lists what has happened since a mistake that its rows may have missed, such as a backfill.
 
 The binlog has a data migration's results but not its formula, and nothing of one that found no row. An undo and a
-recovery therefore list the schema changes and bulk writes, and are exact only if the list is empty. They refuse only if
-an entry is evidence that restored rows would be wrong: a changed column was written throughout the table, or values
-were moved before their column was dropped.
+recovery therefore list the schema changes and the writes to much of a table, and refuse unless the list is empty. An
+entry is evidence that restored rows would be wrong if a changed column was written throughout the table, or values
+were moved before their column was dropped. Any other entry is a doubt.
 """
 
 import re
@@ -37,6 +37,7 @@ from kingbus.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE,
 from kingbus.texts import escape_and_truncate, format_count_with_noun
 
 ACCEPT_DEPENDENT_CLI_FLAG: Final = "--accept-dependent"
+ACCEPT_INEXACT_OPTION: Final = "--accept-inexact"
 WIDENED, RESTATED = "was widened or renamed", "was redefined with the same type"
 _SHORTLY_BEFORE_SECONDS: Final = 24 * 3600
 _SCOPE_WORDS: Final = frozenset({"update", "where", "limit", "join", "insert"})
@@ -45,6 +46,7 @@ _NAME_OR_TEXT: Final = re.compile(
     r"""|/\*(?!M?!).*?(?:\*/|$)|(?:#|-- )[^\n]*"""
 )
 _BULK_ROWS_MIN: Final = 10
+_TRAFFIC_ROWS_MAX: Final = 10_000
 _READ_ROWS_MAX: Final = 2_000_000
 _COUNTED_TRANSACTIONS_MAX: Final = 20_000
 
@@ -96,6 +98,19 @@ def is_throughout(writes: Writes, older: int | None, damaged: int, *, is_new: bo
         writes.swept >= 0.9 * older
         or (is_new and writes.swept >= _READ_ROWS_MAX / 2)
         or 0.9 * (older - damaged) <= writes.swept <= older - damaged
+    )
+
+
+def count_job_rows_min(rows: int | None) -> int:
+    """Return from how many rows on a write to a table of so many `rows` is a job, and not an application's batch."""
+    return max(_BULK_ROWS_MIN, min((rows or 0) // 4, _TRAFFIC_ROWS_MAX))
+
+
+def is_job(writes: Writes, older: int, damaged: int) -> bool:
+    """Tell whether one transaction wrote much of the `older` rows, or batches went through most of them once."""
+    is_single_pass = writes.rows >= (older - damaged) / 2 and writes.count <= 1.1 * writes.rows
+    return writes.largest >= count_job_rows_min(older) or (
+        writes.largest >= _BULK_ROWS_MIN and (is_single_pass or is_throughout(writes, older, damaged, is_new=False))
     )
 
 
@@ -234,25 +249,39 @@ class DataMigrationFinder:
             table, [name] if name else [], f"{text} the mistake", ddl.gtid, ddl.parsed_statement.text
         )
         is_listed, has_values = (is_later and verb not in {WIDENED, RESTATED}, name and verb != REMOVED)
+        # Another table has missed the mistake's rows only if it was filled, or if there was nothing to fill it with.
+        if is_listed and table not in harmed and verb in {CREATED, ADDED, REMOVED, REDEFINED, CONVERTED}:
+            is_filled = verb == CREATED and (ddl.transaction.get("rows") or self._has_inserts(table))
+            is_listed = bool(is_filled) or (verb != REMOVED and any(map(self._has_no_sound_row, harmed)))
         if has_values and table in harmed and (fill := self._find_fill(entry, change)):
             yield fill
         elif is_listed:
             yield entry
         elif has_values and (verb != RESTATED or (table in harmed and self.later(table).room <= 0)):
-            if writes := (later := self.later(table)).columns.get(name):
+            writes = (later := self.later(table)).columns.get(name)
+            if writes and (verb not in {WIDENED, REDEFINED} or self._is_widely_written(table, writes)):
                 text = f"{entry.text}, and written in " + format_count_with_noun(writes.rows, "older row")
                 yield SuspectedMigration(table, [name], text, writes.gtid, writes.statement)
             elif UNNAMED in later.columns or later.room <= 0:
                 yield replace(entry, text=f"{entry.text}, and may have been written in older rows")
-            elif table in harmed and (self.count_older(table) or 0) <= self._count_damaged(table):
+            elif table in harmed and self._has_no_sound_row(table):
                 yield replace(entry, text=f"{entry.text}, and a backfill may have found no row")
+
+    def _has_inserts(self, table: QualifiedTableName) -> bool:
+        return any(self._search([table], page=1, kind=INSERT))
+
+    def _has_no_sound_row(self, table: QualifiedTableName) -> bool:
+        return (self.count_older(table) or 0) <= self._count_damaged(table)
+
+    def _is_widely_written(self, table: QualifiedTableName, writes: Writes) -> bool:
+        return writes.rows >= min((self.count_older(table) or 0) // 4, _TRAFFIC_ROWS_MAX)
 
     def _find_late_copies(
         self, changes: Sequence[tuple[SchemaChange, LoggedDdl]], harmed: Collection[QualifiedTableName]
     ) -> Iterator[SuspectedMigration]:
         """Yield the new tables that were still empty at the mistake, and may have got a copy since.
 
-        A copy has many rows, or as many as the mistake left in an older table, which may be none.
+        A copy comes in bulk, or has about as many rows as the mistake left in an older table, which may be none.
         """
         new = {it.table: ddl for it, ddl in changes if it.verb == CREATED and not it.is_later}
         for table, ddl in new.items():
@@ -261,8 +290,11 @@ class DataMigrationFinder:
             first = next(self._search([table], ddl.transaction, page=1, kind=INSERT), None)
             if first and not is_logged_after(first, self.own[0]):
                 continue
-            since = self.read(table, self._search([table], page=20, kind=INSERT), _BULK_ROWS_MIN)
-            if since.room <= 0 or any(self.count_older(it) == since.kinds[INSERT] for it in harmed if it not in new):
+            sizes = {it: self.count_older(it) for it in harmed}
+            room = min(max(_BULK_ROWS_MIN, (size or 0) // 2) for size in sizes.values())
+            since = self.read(table, self._search([table], page=20, kind=INSERT), min(room, _READ_ROWS_MAX))
+            is_many = since.room <= 0 or since.inserts.largest >= _BULK_ROWS_MIN
+            if is_many or any(sizes[it] == since.kinds[INSERT] for it in harmed if it not in new):
                 what = "was filled only after the mistake" if first else "got no row, perhaps because of the mistake"
                 yield SuspectedMigration(
                     table, [], f"the new table {table} {what}", ddl.gtid, ddl.parsed_statement.text
@@ -332,10 +364,24 @@ class DataMigrationFinder:
                     )
 
     def _find_bulk_writes(self, table: QualifiedTableName, kind: str) -> Iterator[SuspectedMigration]:
-        for hit in self._search([table], page=20, kind=kind, min_rows=_BULK_ROWS_MIN):
+        """Yield the updates or deletes of much of a table, which would probably have hit the mistake's rows too."""
+        if not any(self._search([table], page=1, kind=kind, min_rows=_BULK_ROWS_MIN)):
+            return
+
+        def entry(names: Sequence[str], gtid: str, statement: str) -> SuspectedMigration:
+            what = f"{escape_and_truncate(', '.join(names))} of {table} in" if names else f"in {table}"
+            return SuspectedMigration(
+                table, names, f"a job since the mistake {kind}d {what} many rows", gtid, statement
+            )
+
+        older, later = self.count_older(table), self.later(table)
+        size = None if older is None else older + later.kinds[INSERT]
+        is_swept = kind == CHANGE_KIND_DELETE and later.kinds[kind] >= (size or 0) / 2 > later.kinds[INSERT]
+        for hit in self._search([table], page=20, kind=kind, min_rows=count_job_rows_min(0 if is_swept else size)):
             counter = self.read(table, [hit], 5000) if hit["rows"] else None
             if counter and counter.statements:
                 names = sorted(counter.columns.keys() - {DROPPED, UNNAMED}) if kind == CHANGE_KIND_UPDATE else []
-                what = f"{escape_and_truncate(', '.join(names))} of {table} in" if names else f"in {table}"
-                text = f"a transaction since the mistake {kind}d {what} {_BULK_ROWS_MIN} rows or more"
-                yield SuspectedMigration(table, names, text, hit["gtid"], counter.statements.get(kind, ""))
+                yield entry(names, hit["gtid"], counter.statements.get(kind, ""))
+        for name, writes in later.columns.items() if kind == CHANGE_KIND_UPDATE else ():
+            if is_job(writes, older or 0, self._count_damaged(table)):
+                yield entry([] if name in {DROPPED, UNNAMED} else [name], writes.gtid, writes.statement)

@@ -52,8 +52,6 @@ class StoredBinlogApiClient:
     def __init__(self, api: AdminClient, channel: str) -> None:
         self._api = api
         self._channel = channel
-        self.created: dict[str, int] = {}
-        """The Unix time at which the source created each binlog file that was read, by file name."""
 
     def fetch_received_gtids(self) -> GtidSet:
         status = self._api.get_binlog_server_status(channel=self._channel)
@@ -127,7 +125,7 @@ class StoredBinlogApiClient:
         def take(line: Mapping[str, Any]) -> None:
             nonlocal has_checksums, left
             if "data" not in line:
-                has_checksums, self.created[file] = line["has_checksums"], line["created"]
+                has_checksums = line["has_checksums"]
                 return
             data, at = base64.b64decode(line["data"]), 0
             while at < len(data):

@@ -1,7 +1,7 @@
 """Selects binlog transactions by GTID, time, table and connection ID.
 
 `kingbus binlog find` lists the selected transactions, `kingbus recover undo` reverts them, and `kingbus recover run`
-skips them. If the search may have missed a transaction, a listing only warns, whereas an undo or a recovery fails.
+skips them. If the search may have missed a transaction, a listing is not exact, and the others fail.
 """
 
 import sys
@@ -19,7 +19,7 @@ from kingbus.procedures.mistakes.finding import search_binlog
 from kingbus.procedures.mistakes.log.found import BinlogSearchResult, gtid_set_of_transactions
 from kingbus.procedures.mistakes.summary import SelectionSummary
 from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
-from kingbus.search.limits import SearchWarningCode
+from kingbus.search.limits import SearchWarningCode, may_have_missed
 from kingbus.search.question import (
     SELECTED_TRANSACTIONS_MAX,
     format_rfc3339_time,
@@ -36,18 +36,6 @@ _GROUP_CHARS: Final = 70
 _LISTED_CONNECTIONS_MAX: Final = 100
 _UNIX_EPOCH_ISO_TIME: Final = "1970-01-01T00:00:00Z"
 _KEPT_TRANSACTION_FIELDS: Final = ("gtid", "position", "size", "time", "server_id")
-_HARMLESS_SEARCH_WARNING_CODES: Final = frozenset(
-    {
-        SearchWarningCode.XA_ROLLED_BACK,
-        SearchWarningCode.XA_PREPARED,
-        SearchWarningCode.NOT_LOGGED,
-        SearchWarningCode.NO_ARCHIVE,
-    }
-)
-"""The warnings of a binlog search that do not mean that matching transactions may have been missed.
-The XA warnings are covered by checking each found XA transaction's outcome, and `NOT_LOGGED` is only advice. If the
-search had needed an archive, `NO_ARCHIVE` would come with `BEFORE_LOG`.
-"""
 _BINLOG_FIND_COMMAND_HINT: Final = "`kingbus binlog find` shows the transactions and their GTIDs"
 _HINTS_BY_WARNING_CODE: Final[Mapping[str, str]] = {
     SearchWarningCode.BEHIND: RELAY_BEHIND_HINT,
@@ -103,7 +91,7 @@ def find_selected_transactions(
             hint=_BINLOG_FIND_COMMAND_HINT,
         )
     for last in lasts if given else ():
-        _require_complete_search_result(last, selection)
+        _require_complete_search_result(last, parts[0], selection)
     if not found:
         why = lasts[-1]["warning"]
         raise KingbusError("no transaction matches" + (f": {why}" if why else ""), hint=_BINLOG_FIND_COMMAND_HINT)
@@ -114,16 +102,16 @@ def find_selected_transactions(
     return found
 
 
-def _require_complete_search_result(last: Mapping[str, Any], selection: TransactionSelection) -> None:
+def _require_complete_search_result(
+    last: Mapping[str, Any], given: Mapping[str, str], selection: TransactionSelection
+) -> None:
     """Raise KingbusError if the final line of a binlog search (`last`) has a warning which means that matching
     transactions may have been missed. A warning of an unknown kind counts too.
     """
     uncoded = [{"code": "", "text": last["warning"]}] if last["warning"] else []
     for warning in last.get("warnings", uncoded):
         code = warning["code"]
-        if code in _HARMLESS_SEARCH_WARNING_CODES or (
-            code == SearchWarningCode.BEHIND and selection.is_relay_caught_up
-        ):
+        if not may_have_missed([code], given) or (code == SearchWarningCode.BEHIND and selection.is_relay_caught_up):
             continue
         raise KingbusError(
             f"the selection is not certain to include all matching transactions: {warning['text']}",

@@ -4,18 +4,29 @@ to the source, and warns of data that such a copy would lose.
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 
+from kingbus.admin.api.client import AdminClient
+from kingbus.binlog.gtid import GtidSet
+from kingbus.errors import KingbusError
+from kingbus.health.released_texts import derive_search_warning_codes
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.table_patterns import TablePatterns, exact_table_pattern
+from kingbus.procedures.mistakes.finding import search_binlog
+from kingbus.procedures.mistakes.history import StoredBinlogApiClient, format_table_search_parameter
 from kingbus.procedures.mistakes.table_structures import quote_table_name
 from kingbus.procedures.recovery.evidence import format_first_names
 from kingbus.procedures.recovery.selection import format_only_option, is_table_selected
 from kingbus.procedures.recovery.target import RestoredServer
-from kingbus.statements.statement import QualifiedTableName
+from kingbus.recovery.plan import find_missing_gtids
+from kingbus.search.limits import may_have_missed
+from kingbus.search.question import format_transaction_gtids, transactions
+from kingbus.statements.statement import CHANGE_KIND_DDL, QualifiedTableName
 from kingbus.texts import quote_shell_word, quote_sql_identifier
 
 _DUMP_HISTORY_SINCE_VERSION: Final = (10, 11)
+_LATER_DDL_MAX: Final = 100
+_NAME_CHARS_MAX: Final = 64
 
 
 def select_renames_for_copy_back(
@@ -56,17 +67,37 @@ def _rename_tables_sql(steps: Sequence[tuple[QualifiedTableName, QualifiedTableN
     return f"SET sql_log_bin=0; {creates}RENAME TABLE {pairs}"
 
 
+def may_have_newer_rows(
+    api: AdminClient, channel: str, tables: Collection[QualifiedTableName], *, end: str, mistake: str
+) -> bool:
+    """Tell whether a transaction other than the `mistake` may have written to `tables` after the GTID set `end`."""
+    lines: list[Mapping[str, Any]] = []
+    try:
+        received = StoredBinlogApiClient(api, channel).fetch_received_gtids()
+        later = find_missing_gtids(GtidSet.parse(end), received).subtract(transactions(mistake))
+        given = {"gtid": format_transaction_gtids(later), "table": format_table_search_parameter(tables)}
+        last = search_binlog(api, channel, given, lines.append, limit=_LATER_DDL_MAX) if later else None
+    except KingbusError:
+        return True
+    hits = [line["found"] for line in lines if "found" in line]
+    if any(hit["rows"] or hit["kind"] != CHANGE_KIND_DDL for hit in hits):
+        return True
+    return last is not None and (last["is_cut"] or may_have_missed(derive_search_warning_codes(last), given))
+
+
 def build_copy_back_commands(
     tables: Sequence[QualifiedTableName],
     restored: RestoredServer,
     source: Address,
     renamed: Mapping[QualifiedTableName, QualifiedTableName],
+    *,
+    is_aside: bool,
 ) -> Iterator[str]:
     """Yield shell commands that dump the recovered `tables` from the restored server and load them into the source, one
     schema at a time.
 
     `renamed` maps the old names of tables that the source has since renamed to their new names, under which they are
-    copied.
+    copied. With `is_aside`, they go into a new schema, and replace nothing.
     """
     is_mariadb = restored.dialect.is_mariadb
     dump, client = ("mariadb-dump", "mariadb") if is_mariadb else ("mysqldump", "mysql")
@@ -78,6 +109,9 @@ def build_copy_back_commands(
         and restored.dialect.version >= _DUMP_HISTORY_SINCE_VERSION
     ):
         options += " --dump-history"
+    if is_aside:
+        # A trigger's text may name the original schema.
+        options += " --skip-triggers"
 
     def login(address: Address) -> str:
         # Force TCP, because for the host `localhost` the MySQL clients would ignore the port and connect to the default
@@ -103,14 +137,15 @@ def build_copy_back_commands(
     for number, (schema, own) in enumerate(by_schema.items(), 1):
         names = " ".join(map(quote_shell_word, (schema, *own)))
         file = quote_shell_word("recovered-" + re.sub(r"\W", "_", schema) + ".sql")
-        create = f"CREATE DATABASE IF NOT EXISTS {quote_sql_identifier(schema)}"
+        into = f"recovered_{schema}"[:_NAME_CHARS_MAX] if is_aside else schema
+        create = f"CREATE DATABASE {'' if is_aside else 'IF NOT EXISTS '}{quote_sql_identifier(into)}"
         if schema in schemas:
             create += f" COLLATE {schemas[schema]}"
         # Chain the commands with && so that a failed dump is never loaded: even a truncated dump begins with DROP
         # TABLE.
         yield f"{dump} {login(restored.address)} {options} {names} > {file} &&"
         yield f"{client} {login(source)} -e {quote_shell_word(create, keeps_backticks=True)} &&"
-        load = f"{client} {login(source)} {quote_shell_word(schema)} < {file}"
+        load = f"{client} {login(source)} {quote_shell_word(into)} < {file}"
         yield f"{load} &&" if number < len(by_schema) else load
     if steps:
         yield rename([(new, old) for old, new in reversed(steps)])

@@ -48,6 +48,7 @@ class RecoveryOptions:
     backup: BackupContents | None = None
     discardable_gtids: GtidSet | None = None
     accepts_dependent_changes: bool = False
+    accepts_inexact_result: bool = False
     channel: str = ""
     relay_addresses: Sequence[Address] = ()
     may_end_at_last_received: bool = False

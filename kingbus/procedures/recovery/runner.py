@@ -162,11 +162,13 @@ class PointInTimeRecovery:
             self._resolve_relay_addresses(plan["addresses"])
         self.verification.compare_sample_rows_before_recovery(status, plan, scope, start=start, backup=backup)
         self._report_plan_and_warnings(plan)
-        self._record_table_filter(status, plan, scope)
-        self._record_skipped_gtids(status, plan)
+        self.verification.report_and_keep_warnings(*(scope.warnings if scope else ()))
         self._in_memory = status.memory_tables
         if self.verification.warn_of_emptied_tables(status, scope, start):
             adopting = checks.reset_binlog_and_gtids_statements(status, start)
+        self.verification.refuse_if_in_doubt(plan)
+        self._record_table_filter(status, plan, scope)
+        self._record_skipped_gtids(status, plan)
         if leftover is not None:
             self._users.add(leftover.user)
             if self.planner.is_anew:
@@ -203,9 +205,10 @@ class PointInTimeRecovery:
                 "transactions, but after a failover the new source never applied them. Or they are errant "
                 "transactions that all readers went on without"
             )
-        self.verification.report_and_keep_warnings(
-            *warnings.recovery_target_warnings(plan), *warnings.skipped_transaction_warnings(plan)
-        )
+        keep = self.verification.report_and_keep_warnings
+        keep(*warnings.unreceived_commit_warnings(plan), is_accepted=self._options.may_end_at_last_received)
+        keep(*warnings.recovery_target_warnings(plan))
+        keep(*warnings.skipped_transaction_warnings(plan), is_accepted=self._options.accepts_dependent_changes)
 
     def _record_recovered_tables(self, scope: RecoveryTableFilter | None) -> None:
         if scope is not None:
@@ -280,7 +283,6 @@ class PointInTimeRecovery:
         """
         identity = server_identity_of(status)
         if scope is not None:
-            self.verification.report_and_keep_warnings(*scope.warnings)
             body: LeftOut = {
                 "server_uuid": identity,
                 "gtid_set": "",

@@ -8,8 +8,8 @@ from dataclasses import replace
 
 from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
-from kingbus.errors import KingbusError
-from kingbus.procedures.mistakes.data_migrations import make_refusal
+from kingbus.errors import KingbusError, UnacceptedRiskError
+from kingbus.procedures.mistakes.data_migrations import ACCEPT_INEXACT_OPTION, make_refusal
 from kingbus.procedures.mistakes.history import StoredBinlogApiClient
 from kingbus.procedures.mistakes.log.found import BinlogSearchResult, is_logged_after
 from kingbus.procedures.mistakes.row_files import KEYS_FILE_SUFFIX
@@ -73,14 +73,33 @@ class RecoveryVerifier:
         """Warnings for the operator about how the recovered data may differ from the source's data at the recovery's
         target point in time.
         """
+        self._doubts: list[str] = []
 
-    def report_and_keep_warnings(self, *texts: str) -> None:
-        """Print warnings immediately, while the operator can still stop the recovery, and keep them for the summary at
-        the end of the command.
+    def report_and_keep_warnings(self, *texts: str, is_accepted: bool = False) -> None:
+        """Keep warnings for the summary. `is_accepted` says that an option of their own has accepted them.
+
+        Accepted warnings are printed at once, while the operator can still stop the recovery.
         """
         for text in texts:
             self.warnings.append(text)
-            self._report(text)
+            if is_accepted or self._options.accepts_inexact_result:
+                self._report(text)
+            else:
+                self._doubts.append(text)
+
+    def refuse_if_in_doubt(self, plan: RecoveryPlanData) -> None:
+        """Raise UnacceptedRiskError if the result is known to be in doubt. Call this before the server is changed."""
+        backup, left_out = self._options.backup, self._planner.left_out
+        if backup is not None and backup.may_contain_later_changes:
+            unwanted = left_out.union(transactions(self._options.recovery_target.get("before") or ""))
+            first = mistakes.find_oldest_transactions(self._history, unwanted)
+            time = (first[0] if first else plan)["time"]
+            self.report_and_keep_warnings(*warnings.inconsistent_dump_warnings(backup, time))
+        if not self._planner.is_left_out:
+            self.report_and_keep_warnings(warnings.skipped_gtids_in_backup_warning(left_out))
+        if self._doubts:
+            risk = f"the result may not be exact: {'; '.join(self._doubts)}"
+            raise UnacceptedRiskError(risk, option=ACCEPT_INEXACT_OPTION)
 
     def require_server_matches_backup(
         self, status: RestoredServerStatus, named: BackupContents, backup: GtidSet, *, resets: bool
@@ -109,7 +128,7 @@ class RecoveryVerifier:
         is_untouched = not holds_dump and target.gtids_changed_no_user_data(own, status.executed)
         if not evidence.may_reset_binlog(status, backup, holds_dump=holds_dump, is_untouched=is_untouched):
             self.report_and_keep_warnings(
-                evidence.require_gtid_discard_confirmed(status, self._options.discardable_gtids)
+                evidence.require_gtid_discard_confirmed(status, self._options.discardable_gtids), is_accepted=True
             )
         elif evidence.is_server_older_than_backup(status, backup) and not holds_dump:
             self.report_and_keep_warnings(warnings.older_backup_warning(status.executed.subtract(own)))
@@ -136,12 +155,14 @@ class RecoveryVerifier:
             for gtid, doubt in found:
                 if not self._options.accepts_dependent_changes:
                     raise RestoredServerError(doubt, hint=hint.format(gtid))
-                self.report_and_keep_warnings(doubt)
+                self.report_and_keep_warnings(doubt, is_accepted=True)
         listed = self.migrations.data_migrations
         against = [it for it in listed if it.is_evidence]
         if against and not self._options.accepts_dependent_changes:
             raise make_refusal(against, f"To end at that transaction instead: --before {against[0].gtid}")
-        self.report_and_keep_warnings(*(it.warning for it in listed))
+        self.report_and_keep_warnings(
+            *(it.warning for it in listed), is_accepted=self._options.accepts_dependent_changes
+        )
 
     @property
     def is_proven(self) -> bool:
@@ -220,9 +241,7 @@ class RecoveryVerifier:
             self._compare_sample_rows_after_recovery(plan, scope)
         self._verify_unwanted_changes_absent(plan, scope)
         if start and not self.at_start.compared_row_count:
-            self.warnings.append(warnings.NO_ROWS_COMPARED_WARNING)
-        if not self._planner.is_left_out:
-            self.warnings.append(warnings.skipped_gtids_in_backup_warning(self._planner.left_out))
+            self._report(warnings.NO_ROWS_COMPARED_NOTE)
 
     def _warn_of_unlogged_effects_and_xa(self, plan: RecoveryPlanData) -> None:
         """Query the recovered server, and warn if the skipped transactions may have had unlogged effects through
@@ -247,7 +266,7 @@ class RecoveryVerifier:
         """Verify that the restored server has applied neither the skipped transactions nor the transaction named by
         `--before`, by looking up the rows that those transactions changed. Any doubt is added to `warnings`.
         """
-        backup, following = self._options.backup, self._options.recovery_target.get("before") or ""
+        following = self._options.recovery_target.get("before") or ""
         self._target.clear_definition_cache()
         left_out = self._planner.left_out
         check = mistakes.RecoveredRowsCheck(
@@ -275,9 +294,6 @@ class RecoveryVerifier:
             self.of_mistake = RowSampleResult(
                 compared_row_count=check.rows.total(), compared_table_count=len(check.rows)
             )
-            if backup is not None and backup.may_contain_later_changes:
-                first = mistakes.find_oldest_transactions(self._history, left_out.union(transactions(following)))
-                self.warnings += warnings.inconsistent_dump_warnings(backup, (first[0] if first else plan)["time"])
         except (KingbusError, OSError, sqlite3.Error) as error:
             self.warnings.append(f"could not verify that the restored server lacks the unwanted transactions: {error}")
 

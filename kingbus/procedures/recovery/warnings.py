@@ -1,8 +1,8 @@
 """Builds the warnings of `kingbus recover run` about ways in which the recovered data may be wrong.
 This module does no I/O.
 
-With any warning, the command does not claim that the data is exactly as of the chosen point in time. Recovery plans
-from older kingbus nodes lack some fields, so those are read as optional.
+With any warning, the command refuses, or does not claim that the data is exactly as of the chosen point. Recovery
+plans from older kingbus nodes lack some fields, so those are read as optional.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -29,7 +29,7 @@ CLOCK_SKEW_SECONDS_MAX: Final = 60
 """The tolerated clock difference, in seconds, when a binlog timestamp from the source is compared with a backup file's
 modification time.
 """
-NO_ROWS_COMPARED_WARNING: Final = (
+NO_ROWS_COMPARED_NOTE: Final = (
     "no row could be compared with the log at the start, so nothing shows that the server held "
     "the backup of that moment, and not another day's"
 )
@@ -86,12 +86,15 @@ def inconsistent_dump_warnings(backup: BackupContents, mistaken_after: str | Non
         yield DUMP_MAY_HAVE_LATER_CHANGES_WARNING
 
 
-def recovery_target_warnings(plan: RecoveryPlanData) -> Iterator[str]:
+def unreceived_commit_warnings(plan: RecoveryPlanData) -> Iterator[str]:
     if not plan["certain"]:
         yield (
             f"transactions that the source committed after {plan['received_until']} may be "
             "missing from the recovered data"
         )
+
+
+def recovery_target_warnings(plan: RecoveryPlanData) -> Iterator[str]:
     if plan.get("doubt"):
         yield plan["doubt"]
     if earlier := plan.get("left_out_earlier"):

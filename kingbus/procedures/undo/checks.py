@@ -11,12 +11,12 @@ from kingbus.procedures.mistakes.log.found import BinlogSearchResult, is_in_gtid
 from kingbus.procedures.mistakes.row_files import KEYS_FILE_SUFFIX
 from kingbus.procedures.undo import hazards, rights
 from kingbus.procedures.undo.plans import UndoOptions, UndoPlan
-from kingbus.procedures.undo.reports import UndoReport, format_row_count
+from kingbus.procedures.undo.reports import TableUndoReport, UndoReport, format_row_count
 from kingbus.procedures.undo.session import Session
 from kingbus.procedures.undo.table_work import TableUndo
 from kingbus.servers.errors import ServerError
-from kingbus.statements.statement import CHANGE_KIND_UPDATE, INSERT
-from kingbus.texts import escape_and_truncate
+from kingbus.statements.statement import CHANGE_KIND_UPDATE, INSERT, QualifiedTableName
+from kingbus.texts import escape_and_truncate, quote_sql_identifier
 
 
 class UndoSafetyChecks:
@@ -58,8 +58,9 @@ class UndoSafetyChecks:
                 raise
 
     def collect_hazards(self) -> Iterable[hazards.UndoHazard]:
-        yield from self._plan.ddl_hazards
-        yield from hazards.find_data_migration_hazards(self._plan.suspected_migrations)
+        yield from self._plan.log_hazards
+        accepted = self._options.accepted_risk_options
+        yield from hazards.find_data_migration_hazards(self._plan.suspected_migrations, accepted)
         unread = (work.logged.unreadable_table_reasons.items() for work in self._plan.tables)
         yield from hazards.find_unreadable_table_hazards(dict(chain.from_iterable(unread)))
         tables = [work.structure.table for work in self._plan.tables]
@@ -68,24 +69,43 @@ class UndoSafetyChecks:
             yield from hazards.find_cascade_hazards(work.structure, logged.use.cascading_kinds, logged.updated, tables)
             yield from hazards.find_trigger_hazards(work.structure, work.fired, self._plan.shadow_tables)
 
-    def collect_warnings(self) -> Iterable[str]:
-        report = self._report
-        yield from (
-            hazard.text
-            for hazard in self.collect_hazards()
-            if hazard.override_option in self._options.accepted_risk_options - {ACCEPT_DEPENDENT_CLI_FLAG}
-        )
-        is_accepted = ACCEPT_DEPENDENT_CLI_FLAG in self._options.accepted_risk_options
-        listed = [it.warning for it in self._plan.suspected_migrations if is_accepted or not it.is_evidence]
-        yield from listed[:-1]
-        yield from (it + KEYS_FILE_SUFFIX.format(report.backfill_file) for it in listed[-1:])
-        yield from self._skipped_check_warnings()
-        for work, found in zip(self._plan.tables, report.tables, strict=True):
+    def find_row_doubts(self, tables: Sequence[TableUndoReport]) -> Iterator[hazards.UndoHazard]:
+        """Yield the doubts that show only once the rows of all `tables` are known."""
+        assert self._plan.schema_reader is not None
+        grants = self._plan.schema_reader.grants
+        for work, found in zip(self._plan.tables, tables, strict=True):
             if found.insert and (key := work.logged.rows.reused):
-                yield (
+                yield hazards.make_doubt(
                     f"the undo restores deleted rows of {found.table} although other rows had "
                     f"their keys after the deletion, such as {escape_and_truncate(key, 100)}"
                 )
+            schema = QualifiedTableName(work.structure.table.schema, "")
+            keys = (work.logged.places.keys() & key for key in work.structure.unique_keys)
+            if not grants.has_privilege("SELECT", schema) and (
+                work.logged.use.row_change_kinds != {CHANGE_KIND_UPDATE}
+                or any(map(work.stage.restores_any_column, keys))
+            ):
+                yield hazards.make_doubt(
+                    f"foreign keys may refer to {found.table} from tables that this user cannot see, which takes "
+                    f"GRANT SELECT ON {quote_sql_identifier(schema.schema)}.*"
+                )
+
+    def list_unaccepted_hazards(self, tables: Sequence[TableUndoReport]) -> list[hazards.UndoHazard]:
+        found = chain(self.collect_hazards(), self.find_row_doubts(tables))
+        return [it for it in found if it.override_option not in self._options.accepted_risk_options]
+
+    def collect_warnings(self) -> Iterable[str]:
+        """Yield the accepted risks, and what follows from them. Each makes the result not exact."""
+        report, accepted = self._report, self._options.accepted_risk_options
+        found = chain(self.collect_hazards(), self.find_row_doubts(report.tables))
+        last = [it.warning for it in self._plan.suspected_migrations[-1:]]
+        for text in (it.text for it in found if it.override_option in accepted):
+            yield text + KEYS_FILE_SUFFIX.format(report.backfill_file) if text in last else text
+        if hazards.VALUES_ONLY_OPTION in accepted:
+            yield (
+                "later changes were not followed in the binlog, so the undo may change a newer row that has the same "
+                "key and values; a dry run without --values-only lists such rows"
+            )
         if report.rows_changed_since_count and report.planned_row_count and self._plan.triggers_may_write_rows:
             yield (
                 "the undo skips some rows, but rows that triggers maintain, such as sums, are fully restored if they "
@@ -101,28 +121,6 @@ class UndoSafetyChecks:
                 "these transactions, so other changes restored those values"
             )
 
-    def _skipped_check_warnings(self) -> Iterator[str]:
-        """Yield a warning for each safety check that the undo could not make, either because `--values-only` disables
-        it or because the database user lacks a privilege.
-        """
-        if hazards.VALUES_ONLY_OPTION in self._options.accepted_risk_options:
-            yield (
-                "later changes were not followed in the binlog, so the undo may change a newer row that has the same "
-                "key and values; a dry run without --values-only lists such rows"
-            )
-        assert self._plan.schema_reader is not None
-        if not self._plan.schema_reader.grants.has_privilege("SELECT") and any(
-            work.logged.use.row_change_kinds != {CHANGE_KIND_UPDATE}
-            or any(
-                work.stage.restores_any_column(work.logged.places.keys() & key) for key in work.structure.unique_keys
-            )
-            for work in self._plan.tables
-        ):
-            yield (
-                "the undo cannot check the foreign keys of tables that this database user cannot "
-                "see; to check them, make a dry run as a user with SELECT ON *.*"
-            )
-
     def refuse_if_unsafe(self) -> None:
         report, options = self._report, self._options
         if self._plan.undoes_latest_transactions:
@@ -135,7 +133,7 @@ class UndoSafetyChecks:
             work.check_table_is_restorable(is_proven_undone=is_undone)
             work.check_parent_keys_not_reassigned(changed=changed)
         report.warnings += self.collect_warnings()
-        against = [h for h in self.collect_hazards() if h.override_option not in options.accepted_risk_options]
+        against = self.list_unaccepted_hazards(report.tables)
         if report.rows_changed_since_count and not options.skips_changed_rows:
             text = f"{format_row_count(report.rows_changed_since_count)} changed since the mistake"
             if ties := sorted({tie for work in self._plan.tables for tie in work.foreign_key_skip_reasons}):
@@ -177,7 +175,8 @@ class UndoSafetyChecks:
         _refuse_if_hazardous(
             [hazard for hazard in found if hazard.override_option not in options.accepted_risk_options]
         )
-        texts = [hazard.text for hazard in found]
+        listed = {it.warning for it in self._plan.suspected_migrations}
+        texts = [hazard.text for hazard in found if hazard.text not in listed]
         if doubt := self.describe_rollback_risk():
             texts.append(f"rows that triggers write may not be rolled back, even if the undo is refused: {doubt}")
         warnings += [text for text in texts if text not in warnings]

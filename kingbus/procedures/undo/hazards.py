@@ -6,7 +6,11 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT_CLI_FLAG, SuspectedMigration
+from kingbus.procedures.mistakes.data_migrations import (
+    ACCEPT_DEPENDENT_CLI_FLAG,
+    ACCEPT_INEXACT_OPTION,
+    SuspectedMigration,
+)
 from kingbus.procedures.mistakes.table_structures import TableStructure, quote_table_name
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.programs import find_tables_in_program_writes
@@ -43,6 +47,11 @@ REWRITTEN_ROWS_HAZARD: Final = UndoHazard(
 )
 
 
+def make_doubt(text: str) -> UndoHazard:
+    """Return the hazard for a doubt about the result that has no option of its own."""
+    return UndoHazard(text, ACCEPT_INEXACT_OPTION, "goes on although the result may not be exact")
+
+
 def find_unreadable_table_hazards(unread: Mapping[QualifiedTableName, str]) -> Iterator[UndoHazard]:
     """Yield a reason to refuse the undo for each table whose later changes could not be read from the binlog. `unread`
     maps each such table to the cause.
@@ -56,12 +65,17 @@ def find_unreadable_table_hazards(unread: Mapping[QualifiedTableName, str]) -> I
         )
 
 
-def find_data_migration_hazards(migrations: Iterable[SuspectedMigration]) -> Iterator[UndoHazard]:
+def find_data_migration_hazards(
+    migrations: Iterable[SuspectedMigration], accepted: Collection[str]
+) -> Iterator[UndoHazard]:
     """Yield a reason to refuse the undo for each later data migration, such as an UPDATE that filled a new column, that
-    ran while the rows to restore were deleted or had wrong values.
+    ran while the rows to restore were deleted or had wrong values. Whoever has `accepted` a proven one has accepted the
+    suspected ones too.
     """
     does = "goes on, and saves the keys of the rows that need the backfill again"
-    yield from (UndoHazard(it.warning, ACCEPT_DEPENDENT_CLI_FLAG, does) for it in migrations if it.is_evidence)
+    for it in migrations:
+        is_dependent = it.is_evidence or ACCEPT_DEPENDENT_CLI_FLAG in accepted
+        yield UndoHazard(it.warning, ACCEPT_DEPENDENT_CLI_FLAG, does) if is_dependent else make_doubt(it.warning)
 
 
 def find_trigger_hazards(

@@ -45,7 +45,7 @@ class UndoPlan:
     """Whether the binlog proves that no earlier undo has reverted the selected transactions."""
     undoes_latest_transactions: bool = False
     """Whether the transactions to undo are the last that the server has executed."""
-    ddl_hazards: list[hazards.UndoHazard] = field(default_factory=list)
+    log_hazards: list[hazards.UndoHazard] = field(default_factory=list)
     suspected_migrations: list[SuspectedMigration] = field(default_factory=list)
     shadow_tables: set[QualifiedTableName] = field(default_factory=set)
     """The temporary copies that running online schema changes, such as gh-ost, are making of the tables affected by the

@@ -6,7 +6,6 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import IO
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import EventHeader
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.errors import UndoRefusedError
 from kingbus.procedures.mistakes.history import StoredBinlogApiClient, format_table_search_parameter
@@ -24,7 +23,7 @@ from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.procedures.mistakes.log.needed_columns import skip_undecodable_altered_columns
 from kingbus.procedures.mistakes.migrations import read_ddl_timeline
-from kingbus.procedures.mistakes.table_structures import SchemaReader, TableStructure, quote_table_name
+from kingbus.procedures.mistakes.table_structures import SchemaReader, TableStructure
 from kingbus.procedures.progress import ProgressBarUpdate, begin_progress_bar_phase
 from kingbus.procedures.undo import hazards, rights, triggers
 from kingbus.procedures.undo.checks import UndoSafetyChecks
@@ -100,7 +99,7 @@ class UndoPlanner:
         unseen = timeline.unseen
         if lacking or unseen:
             unseen = unseen or f"the relay lacks {escape_and_truncate(str(lacking), 200)}"
-            report.warnings.append(f"{unseen}, so later DDL and changes of keys may have gone unnoticed by this undo")
+            self._doubt(f"{unseen}, so later DDL and changes of keys may have gone unnoticed by this undo")
         later = LaterChangeCollector(
             mistake, (key for structure in structures for key in structure.foreign_keys_to_parents)
         )
@@ -118,23 +117,20 @@ class UndoPlanner:
         self._plan.total_event_bytes = mistake.spool.size
         self._plan.was_never_undone = later.is_certain_no_undo_ran_before
         for table, use in mistake.uses.items():
-            first, steps = (
-                found[use.gtids[0]],
-                timeline.schema_history(
-                    use.names_by_ddl_position[use.first_ddl_position], use.first_ddl_position
-                ).steps,
-            )
+            point = use.first_ddl_position
+            steps = timeline.schema_history(use.names_by_ddl_position[point], point).steps
             known = [
-                transaction_time(first).timestamp(),
+                transaction_time(found[use.gtids[0]]).timestamp(),
                 *(timeline.ddl[it.history_position].end_timestamp for it in steps),
             ]
             if self._is_table_created_after(table, max(known)):
-                stamp = EventHeader.decode(next(mistake.iter_row_event_groups(table)).events[0]).timestamp
-                self._report_unlogged_ddl(table, first, stamp, history, is_log_whole=not unseen)
+                text = f"{table} was created or altered since, and the log does not show how"
+                does = "goes on, if you know that its columns and their order are the same"
+                self._plan.log_hazards.append(hazards.UndoHazard(text, hazards.ASSUME_UNALTERED_OPTION, does))
         decoders = self._add_tables_to_plan(catalogue, structures, mistake, later)
         for structure in structures:
-            report.warnings += check_renamed_table_not_copied(
-                session, catalogue, structure, mistake.schema_history(structure.table)
+            self._doubt(
+                *check_renamed_table_not_copied(session, catalogue, structure, mistake.schema_history(structure.table))
             )
             check_altered_columns_decodable(session, structure, mistake, later, decoders)
         since = LaterChanges(session, self._plan, history, mistake, decoders, own=selected, others=others)
@@ -182,6 +178,8 @@ class UndoPlanner:
             for structure in structures
             for key in (*structure.foreign_keys_from_children, *structure.foreign_keys_to_parents)
         )
+        if not catalogue.grants.has_privilege("SELECT"):
+            report.notes.append("only a user with SELECT ON *.* sees the foreign keys of all other schemas")
         report.cascades = sorted({str(key) for key in keys if key.may_change_child_rows})
         return decoders
 
@@ -219,8 +217,8 @@ class UndoPlanner:
             if found and not ddl_drops_no_cascading_foreign_key(timeline, point, names):
                 tables = () if ddl.parsed_statement.may_change_unlisted_tables else ddl.parsed_statement.tables
                 if not tables or any(may_be_child(timeline.current_table_name(it, point)) for it in tables):
-                    self._plan.ddl_hazards += found
-        self._plan.ddl_hazards += [
+                    self._plan.log_hazards += found
+        self._plan.log_hazards += [
             hazards.make_replaced_table_hazard(table)
             for table in find_tables_replaced_by_rename(timeline)
             if table.schema in schemas
@@ -260,7 +258,7 @@ class UndoPlanner:
             hint = "for an XA transaction, use the GTID that `kingbus binlog find --table` shows"
             if not with_rows:
                 raise KingbusError(text, hint=hint)
-            self._report.warnings.append(f"{text} ({hint})")
+            self._doubt(f"{text} ({hint})")
 
     def _is_table_created_after(self, table: QualifiedTableName, moment: float) -> bool:
         """Tell whether information_schema shows that the table was created or rebuilt after the Unix time `moment`.
@@ -275,35 +273,8 @@ class UndoPlanner:
             )
         )
 
-    def _report_unlogged_ddl(
-        self,
-        table: QualifiedTableName,
-        first: BinlogSearchResult,
-        stamp: int,
-        history: StoredBinlogApiClient,
-        *,
-        is_log_whole: bool,
-    ) -> None:
-        """Handle a table whose creation time is later than the transactions to undo, although the binlog shows no DDL
-        for it. Its columns may have changed, so the undo is refused without `--assume-unaltered`.
-
-        Only a warning is recorded if SET timestamp, or a later copy of the server's data, can explain the creation
-        time.
-        """
-        uptime = int(self._session.query_rows("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1])
-        now, server_id = self._session.query_rows("SELECT UNIX_TIMESTAMP(), @@server_id")[0]
-        is_explained = stamp < now - uptime - 1 and (
-            stamp < history.created[first["file"]] or server_id != first["server_id"]
-        )
-        text = f"{table} was created or altered since, and the log does not show how"
-        if is_log_whole and is_explained:
-            self._report.warnings.append(
-                f"judging by the table's creation time, {text}: check that the columns in SHOW "
-                f"CREATE TABLE {quote_table_name(table)} are in their former order"
-            )
-        else:
-            does = "goes on, if you know that its columns and their order are the same"
-            self._plan.ddl_hazards.append(hazards.UndoHazard(text, hazards.ASSUME_UNALTERED_OPTION, does))
+    def _doubt(self, *texts: str) -> None:
+        self._plan.log_hazards += map(hazards.make_doubt, texts)
 
 
 def _check_no_recent_ddl(history: StoredBinlogApiClient, newest: GtidSet, structures: Sequence[TableStructure]) -> None:

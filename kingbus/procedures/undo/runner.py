@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from kingbus.errors import KingbusError
-from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT_CLI_FLAG
+from kingbus.procedures.mistakes.data_migrations import ACCEPT_DEPENDENT_CLI_FLAG, ACCEPT_INEXACT_OPTION
 from kingbus.procedures.mistakes.errors import NoRowImagesError, UndoRefusedError
 from kingbus.procedures.mistakes.history import StoredBinlogApiClient
 from kingbus.procedures.mistakes.log.later_log import UNDO_MARKER_SAVEPOINT_NAME
@@ -109,7 +109,7 @@ class TransactionUndoRunner:
                 report.warnings = [it.removesuffix(suffix) for it in report.warnings]
                 report.backfill_file = None
         report.is_provable &= all(
-            it.override_option in {ACCEPT_DEPENDENT_CLI_FLAG, RUN_TRIGGERS_OPTION}
+            it.override_option in {ACCEPT_DEPENDENT_CLI_FLAG, ACCEPT_INEXACT_OPTION, RUN_TRIGGERS_OPTION}
             for it in self._checks.collect_hazards()
         )
         report.exact = not (report.warnings or report.rows_changed_since_count)
@@ -365,7 +365,8 @@ class TransactionUndoRunner:
     def _accept_reinsertion(self, tables: list[TableUndoReport]) -> bool:
         """Report the fast path's result, or return False if a value or a parent is in doubt."""
         parents = self._list_parent_key_trackers()
-        if self._session.warnings or any(p.is_in_doubt or p.unread for p in parents):
+        is_in_doubt = any(p.is_in_doubt or p.unread for p in parents)
+        if self._session.warnings or is_in_doubt or self._checks.list_unaccepted_hazards(tables):
             return False
         self._report.tables = tables
         self._report.warnings += self._checks.collect_warnings()

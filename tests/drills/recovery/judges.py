@@ -4,7 +4,7 @@ import json
 import subprocess
 from collections.abc import Collection, Sequence
 
-from kingbus.procedures.recovery.warnings import NO_ROWS_COMPARED_WARNING
+from kingbus.cli.common.outcomes import ExitCode
 from tests.drills.recovery.hints import advice_in
 from tests.drills.recovery.incidents import OF_REPLICA, SNAPSHOT, Incident
 from tests.drills.recovery.operators import Operator
@@ -26,7 +26,7 @@ def ending_of(done: subprocess.CompletedProcess[str]) -> tuple[str, str]:
     match done.returncode, json.loads(done.stdout) if done.stdout.startswith("{") else None:
         case 0, {"exact": True, "warnings": [], "refused": None}:
             return CLEAN, done.stdout
-        case 0, {"exact": False, "warnings": [_, *_] as warnings, "refused": None}:
+        case ExitCode.NOT_EXACT, {"exact": False, "warnings": [_, *_] as warnings, "refused": None}:
             return WARNED, " ".join(f"Warning: {each}" for each in warnings)
         case 1, {"exact": False, "refused": str(refusal)} if advice_in(refusal):
             return REFUSED, refusal
@@ -41,10 +41,7 @@ def judge(site: Site, operator: Operator, ending: str, words: str) -> None:
     shows_no_rows = (
         incident.binlog_format != "ROW"
         and ending == WARNED
-        and all(
-            each.strip().endswith((NO_ROWS_COMPARED_WARNING, "was logged as a statement"))
-            for each in words.split("Warning:")[1:]
-        )
+        and all(each.strip().endswith("was logged as a statement") for each in words.split("Warning:")[1:])
     )
     is_explained = (
         ending == WARNED
@@ -67,7 +64,7 @@ def judge(site: Site, operator: Operator, ending: str, words: str) -> None:
 
 
 def judge_rollout(site: Site, operator: Operator, rollout: Rollout, done: subprocess.CompletedProcess[str]) -> None:
-    """Raise WrongDataError if a run with exit 0 hides the rows that a data migration has missed."""
+    """Raise WrongDataError if a finished run hides the rows that a data migration has missed."""
     reference = site.run_reference(site.incident.last, operator.left_out)
     found, wanted = (rows_of(each.server.execute, "shop") for each in (site.restored, reference))
     report = json.loads(done.stdout)

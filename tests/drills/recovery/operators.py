@@ -4,6 +4,7 @@ import random
 import re
 import subprocess
 
+from kingbus.cli.common.outcomes import ExitCode
 from tests.drills.recovery.hints import options_in, statements_in
 from tests.drills.recovery.incidents import OF_REPLICA
 from tests.drills.recovery.sites import Site, ViolationError
@@ -37,7 +38,11 @@ class Operator:
         return *self._options, *self._backup
 
     def recover(self) -> subprocess.CompletedProcess[str]:
-        return self._site.recover("run", [*self.options, "--json"])
+        """A doubt is accepted at once, so that the judges see its warnings beside the rows."""
+        done = self._site.recover("run", [*self.options, "--json"])
+        if done.returncode == ExitCode.FAILED and "add --accept-inexact" in done.stderr:
+            return self._site.recover("run", [*self.options, "--json", "--accept-inexact"])
+        return done
 
     def follow(self, hint: str) -> None:
         """Take one of the ways that the hint offers; the seed decides which."""

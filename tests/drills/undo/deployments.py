@@ -12,6 +12,7 @@ from typing import Any
 
 import pymysql
 
+from kingbus.cli.common.outcomes import ExitCode
 from tests.drills.undo.drills import REFUSED, UNDONE, Course, Stage, WrongResultError, run
 from tests.support.migrations import KINDS, Column, Definition, Migration, Migrator
 from tests.support.online_changes import GHOST, PERCONA, TOOLS
@@ -192,7 +193,7 @@ class DeploymentDrill(Course):
             raise WrongResultError(f"{violation}: {rows}; {self._said}")
 
     def _succeeds(self, *options: str) -> bool:
-        return not self._command(*self._gtids, *self.advice, *options).returncode
+        return self._command(*self._gtids, *self.advice, *options).returncode != ExitCode.FAILED
 
     def _apply(self) -> bool:
         self._stage.wait_for_relay()

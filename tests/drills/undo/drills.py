@@ -3,6 +3,7 @@
 import contextlib
 import json
 import random
+import re
 import subprocess
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -12,6 +13,7 @@ from typing import Any
 import pymysql
 from pymysql.constants import ER
 
+from kingbus.cli.common.outcomes import ExitCode
 from tests.drills.undo.columns import Types
 from tests.drills.undo.tables import DISPUTED, Table
 from tests.support.backups import last_gtid
@@ -46,6 +48,7 @@ _ADVICE = {"changed": "--skip-changed", "called": "--values-only", "mixed later"
 _SESSION = "SET sql_mode = 'ALLOW_INVALID_DATES,NO_AUTO_VALUE_ON_ZERO', time_zone = '+00:00'"
 _MODES = "DEFAULT", "'TRADITIONAL'", "'ANSI,NO_BACKSLASH_ESCAPES,PAD_CHAR_TO_FULL_LENGTH'"
 _CONCURRENT_WRITES = 40
+_INEXACT, _NOT_EXACT = "--accept-inexact", re.compile("the result (is not|would not be) exact")
 _PAUSE_SECONDS = 0.1
 
 Checksums = dict[tuple[str, int, str], list[Any]]
@@ -194,9 +197,12 @@ class Course:
         done = self._stage.command("recover", "undo", "--target", self._stage.target, *words)
         said = " ".join(f"{done.stderr}{done.stdout}".split())
         self._said = f"undo {' '.join(words)[-80:]} exits {done.returncode}: {said}"
-        assert done.returncode in {0, 1}, self._said
+        assert done.returncode in {ExitCode.EXACT, ExitCode.FAILED, ExitCode.NOT_EXACT}, self._said
+        assert (done.returncode == ExitCode.NOT_EXACT) == bool(_NOT_EXACT.search(said)), self._said
         assert "kingbus: unexpected" not in done.stderr, self._said
-        if "--apply" in words and not done.returncode and self.warnings is None:
+        if _INEXACT in done.stderr and _INEXACT not in words:  # the rows are judged all the same
+            return self._command(*words, _INEXACT)
+        if "--apply" in words and done.returncode != ExitCode.FAILED and self.warnings is None:
             told = [each for each in done.stdout.splitlines() if each.startswith("Warning:")]
             self.warnings = json.loads(done.stdout)["warnings"] if "--json" in words else told
         return done
@@ -314,7 +320,7 @@ class Drill(Course):
 
     def _undo(self, *options: str) -> bool:
         done = self._command(*self._gtids, *options, *(["--run-triggers"] if self._copies else []))
-        return done.returncode == 0
+        return done.returncode != ExitCode.FAILED
 
     def _checksums(self, connection: pymysql.Connection[Any]) -> Checksums:
         found: Checksums = {}
@@ -330,7 +336,7 @@ class Drill(Course):
         found = self._checksums(self._source)
         wrong = sorted(place for place in found | wanted if found.get(place) != wanted.get(place))
         if wrong:
-            error = WrongResultError if " exits 0: " in self._said else AssertionError
+            error = WrongResultError if " exits 1: " not in self._said else AssertionError
             raise error(f"{violation}: {len(wrong)} values, as {wrong[:3]}; {self._said}")
 
     def _judge(self) -> str:

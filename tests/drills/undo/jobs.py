@@ -10,6 +10,7 @@ from typing import Any
 
 import pymysql
 
+from kingbus.cli.common.outcomes import ExitCode
 from tests.drills.undo.drills import REFUSED, UNDONE, Course, Stage, WrongResultError, now, run
 from tests.drills.undo.shops import Shop
 from tests.support.backups import last_gtid
@@ -113,7 +114,7 @@ class JobDrill(Course):
         done = self._command(*self._selection, "--json", "--limit", "1000", *self._consent, *options)
         report: dict[str, Any] = json.loads(done.stdout)
         self._said = f"undo {' '.join(options)}: {report | {'gtids': len(report['gtids'])}}"
-        assert bool(report["refused"]) == bool(done.returncode), self._said
+        assert bool(report["refused"]) == (done.returncode == ExitCode.FAILED), self._said
         assert report["gtids"] == self._gtids[::-1], f"other transactions; {self._said}"
         return report
 

@@ -91,7 +91,7 @@ storage restore --from {archive} --config {config} --data-dir {place}/restored
 _ENDING = """
 user drop ana
 backup forget nightly
-binlog purge --to {file}
+binlog purge --to {file} --yes
 source candidates
 key rotate
 ca revoke bob-{turn}

@@ -6,6 +6,7 @@ import random
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
+from kingbus.cli.common.outcomes import ExitCode
 from tests.drills.verify import applications, truth
 from tests.drills.verify.applications import TEMPORARY_TABLES, Writer
 from tests.drills.verify.changes import CHANGES, Change, Target
@@ -66,7 +67,8 @@ def perform(site: Site, seed: int, change: Change | None, *, untimed: bool = Fal
     report = json.loads(done.stdout)
     violations = list(_wrong_verdicts(report, right, schema))
     assert not violations, f"{description}: {'; '.join(violations)}"
-    assert (report["equal"], done.returncode) == ((False, 1) if change else (True, 0)), done
+    code = ExitCode.FAILED if change else ExitCode.NOT_EXACT if report["objects"] else ExitCode.EXACT
+    assert (report["equal"], done.returncode) == (not change, code), done
     _check_record(site, is_different=bool(change))
     return Outcome(
         description=description,

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from kingbus.cli.common.outcomes import ExitCode
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80, MYSQL_84
 from tests.support.scenes.verification import Comparison, address
 from tests.support.servers import ADMIN_PASSWORD
@@ -60,8 +61,8 @@ CHANGES = {
 def findings(comparison: Comparison) -> set[str]:
     """Compare as a user who may only read, and return what differs in the definitions of `shop`."""
     done = comparison.command("--json", "--tables", "shop.*", user="reader")
-    assert done.returncode == 0, done
     found = json.loads(done.stdout)["objects"]
+    assert done.returncode == (ExitCode.NOT_EXACT if found else ExitCode.EXACT), done
     return {f"{it['name'].removeprefix('`shop`.')}: {it['verdict']}" for it in found if it["kind"] == "definition"}
 
 
@@ -107,5 +108,5 @@ def test_a_mark_stays_until_the_definitions_are_equal_too(world: World):
     assert (done.returncode, "stays suspect" in done.stdout) == (1, True), done
     comparison.tamper("ALTER TABLE shop.t MODIFY a INT DEFAULT 1, ADD CHECK (a > 0), ADD KEY (a)")
     done = comparison.command()
-    assert (done.returncode, "no longer suspected" in done.stdout) == (0, True), done
+    assert (done.returncode, "no longer suspected" in done.stdout) == (ExitCode.NOT_EXACT, True), done
     assert not doctor()[0]

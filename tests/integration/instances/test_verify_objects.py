@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from kingbus.cli.common.outcomes import ExitCode
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80
 from tests.support.scenes.adoption import channels
 from tests.support.scenes.verification import Comparison, address
@@ -49,8 +50,8 @@ CHANGES = {
 def findings(comparison: Comparison, *words: str, user: str = ADMIN_USER) -> set[str]:
     """Run the command, which must succeed, and return the objects that it names."""
     done = comparison.command("--json", *words, user=user)
-    assert done.returncode == 0, done
     found = json.loads(done.stdout)["objects"]
+    assert done.returncode == (ExitCode.NOT_EXACT if found else ExitCode.EXACT), done
     return {f"{it['kind']} {it['name']}: {it['verdict']}" for it in found}
 
 

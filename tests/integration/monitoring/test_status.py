@@ -55,7 +55,7 @@ def test_status_names_a_replica_cut_off_by_a_manual_purge(world: World, modern: 
         explain=lambda: told(asked),
     )
     assert [(each["uuid"], each["is_cut_off"]) for each in lost] == [(uuid, False)]
-    purged = asked.command("binlog", "purge", "--to", newest, "--json")
+    purged = asked.command("binlog", "purge", "--to", newest, "--json", "--yes")
     assert purged.returncode == 0
     assert f"{uuid}, last seen" in purged.stderr
     assert [file["name"] for file in json.loads(purged.stdout)] == [newest]

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from kingbus.cli.common.outcomes import ExitCode
 from tests.support.backups import last_gtid
 from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, Installation, mariadb_tool
@@ -73,6 +74,7 @@ DEPENDENT = {
 }
 """The column that a refusal names, and the statements with the mistake among them."""
 BULK = [DELETE, "UPDATE {t} SET total = total * 100"]
+INEXACT = "--accept-inexact"
 COPY = "INSERT INTO shop.part SELECT * FROM {t}"
 TRAFFIC = [f"UPDATE {{t}} SET total = total + 1 WHERE id = {n}" for n in range(1, 13)]
 WIDEN = "ALTER TABLE {t} MODIFY total BIGINT"
@@ -142,15 +144,16 @@ class Site:
         return run_kingbus("recover", *words, "--target", target, environment=environment)
 
     def undo(self, *words: str) -> dict[str, Any]:
-        done = self.command(self.source, "undo", *words, "--json")
-        report = json.loads(done.stdout)
-        assert done.returncode == bool(report["refused"]), done
-        return dict(report)
+        return self._report(self.source, "undo", *words)
 
     def run(self, *words: str) -> dict[str, Any]:
-        done = self.command(self.restored, "run", "--backup-gtids", self.backup, *words, "--json")
+        return self._report(self.restored, "run", "--backup-gtids", self.backup, *words)
+
+    def _report(self, server: MySQLServer, *words: str) -> dict[str, Any]:
+        done = self.command(server, *words, "--json")
         report = json.loads(done.stdout)
-        assert done.returncode == bool(report["refused"]), done
+        code = ExitCode.EXACT if report["exact"] else ExitCode.FAILED if report["refused"] else ExitCode.NOT_EXACT
+        assert done.returncode == code, done
         return dict(report)
 
     def equals_twin(self, server: MySQLServer, table: str, statements: list[str]) -> bool:
@@ -185,7 +188,7 @@ def test_undo_and_recovery_need_confirmation_if_later_writes_depend_on_the_bad_d
 
 
 @flavors
-def test_recovery_is_reported_inexact_if_it_skips_a_bulk_update(world: World, installed) -> None:
+def test_only_a_job_since_the_mistake_needs_consent(world: World, installed) -> None:
     site = Site(world, installed(), ["harmless", "bulk"])
     harmless = site.play("harmless", HARMLESS)
     end = last_gtid(site.source, site.source.gtid_executed())
@@ -201,35 +204,41 @@ def test_recovery_is_reported_inexact_if_it_skips_a_bulk_update(world: World, in
     bulk = site.play("bulk", BULK)
     plan = site.command(site.restored, "plan", "--without", bulk)
     assert "updated total of shop.bulk" in plan.stderr
-    promised = site.undo(bulk)
+    before = site.source.checksums()
+    for report in site.undo(bulk), site.undo(bulk, "--apply"):
+        assert INEXACT in report["refused"] and site.source.checksums() == before
+    promised = site.undo(bulk, INEXACT)
     assert not promised["exact"] and saved_keys(promised, "bulk") == list(range(31, 41))
-    done = site.command(site.source, "undo", bulk, "--apply")
-    assert "warning: the result is not exact: " in done.stderr
+    done = site.command(site.source, "undo", bulk, "--apply", INEXACT)
+    assert done.returncode == ExitCode.NOT_EXACT and "warning: the result is not exact: " in done.stderr
     lines = done.stdout.splitlines()
     warning = promised["warnings"][0].removesuffix(promised["backfill_file"])
     assert any(line.startswith(f"Warning: {warning}") for line in lines)
     assert lines[-1] == "The result is not exact: check the 1 warning above."
-    repeated = site.undo(bulk, "--apply")
+    repeated = site.undo(bulk, "--apply", INEXACT)
     assert repeated["backfill_file"] is None and not repeated["exact"]
 
     split = site.play("other", [DELETE, "CREATE TABLE shop.part LIKE {t}", COPY])
-    (warning,) = site.undo(split, "--apply")["warnings"]
+    (warning,) = site.undo(split, "--apply", INEXACT)["warnings"]
     assert "table shop.part was created" in warning
 
 
 @flavors
-def test_changes_without_evidence_are_listed_and_not_refused(world: World, installed) -> None:
+def test_changes_without_evidence_are_doubts(world: World, installed) -> None:
     site, mistakes = Site(world, installed(), [*LISTED, "few", "emptied", "tiny", "unrelated"]), []
     for table, (_, statements) in LISTED.items():
         mistakes.append(site.play(table, statements))
-    for report in site.run("--without", ",".join(mistakes)), site.undo(*mistakes, "--apply"):
+    before = site.restored.checksums()
+    assert INEXACT in site.run("--without", ",".join(mistakes))["refused"]
+    assert site.restored.checksums() == before
+    for report in site.run("--without", ",".join(mistakes), INEXACT), site.undo(*mistakes, "--apply", INEXACT):
         assert not (report["refused"] or report["exact"]), report
         for table, (text, _) in LISTED.items():
             assert text in str(report["warnings"]), report
             assert saved_keys(report, table) == list(range(31, 41))
 
     unrelated = [ZERO, ADD, "UPDATE {t} SET gross = id * 2"]
-    assert site.undo(site.play("unrelated", unrelated), "--apply")["applied"]
+    assert site.undo(site.play("unrelated", unrelated), "--apply", INEXACT)["applied"]
     assert site.equals_twin(site.source, "unrelated", unrelated)
 
     create, copy = "CREATE TABLE {t}_new LIKE {t}", "INSERT INTO {t}_new SELECT * FROM {t}"
@@ -239,8 +248,30 @@ def test_changes_without_evidence_are_listed_and_not_refused(world: World, insta
         ("few", most, [create, most, copy]),
         ("emptied", everything, [create, everything, copy]),
     ):
-        report = site.undo(site.play(table, statements, mistake))
+        report = site.undo(site.play(table, statements, mistake), INEXACT)
         assert not report["refused"] and f"shop.{table}" in str(report["warnings"]), report
+
+
+@flavors
+def test_a_delete_in_a_busy_table_is_undone_without_an_option(world: World, installed) -> None:
+    site = Site(world, installed(), ["busy"])
+    for table in "busy", "busy_twin":
+        site.play(table, ["INSERT INTO {t} VALUES " + ", ".join(f"({-n}, 0, '')" for n in range(1, 400))])
+    day = [
+        "CREATE TABLE {t}_visits (id INT PRIMARY KEY)",
+        DELETE,
+        *TRAFFIC,
+        *(f"UPDATE {{t}} SET total = total + 1 WHERE -id BETWEEN {n} AND {n + 24}" for n in range(1, 200, 10)),
+        *(f"INSERT INTO {{t}}_visits VALUES ({n})" for n in range(15)),
+        "DELETE FROM {t} WHERE id < -380",
+        "ALTER TABLE {t}_visits ADD page TEXT",
+        "CREATE TABLE {t}_next (id INT PRIMARY KEY)",
+    ]
+
+    report = site.undo(site.play("busy", day), "--apply")
+
+    assert report["exact"], report
+    assert site.equals_twin(site.source, "busy", day)
 
 
 def test_recovery_refuses_a_backfill_two_cascades_below_the_mistake(world: World) -> None:
@@ -270,7 +301,7 @@ def test_a_copy_is_listed_in_a_schema_that_only_a_cascade_reaches(world: World) 
     ]
     gtid = site.play("other", statements)
 
-    for report in site.run("--without", gtid), site.undo(gtid, "--accept-cascades"):
+    for report in site.run("--without", gtid, INEXACT), site.undo(gtid, "--accept-cascades", INEXACT):
         assert not (report["refused"] or report["exact"]), report
         assert "table billing.copied was created" in str(report["warnings"])
         assert "unrelated" not in str(report["warnings"])
@@ -291,7 +322,7 @@ def test_undo_refuses_a_gh_ost_table_swap_only_if_it_backfilled_a_column(world: 
             f"INSERT INTO {shadow} SELECT {columns} FROM {{t}}",
             f"RENAME TABLE {{t}} TO {old}, {shadow} TO {{t}}",
         ]
-        report = site.undo(site.play(table, [DELETE, *swap]), "--apply")
+        report = site.undo(site.play(table, [DELETE, *swap]), "--apply", INEXACT)
         assert bool(report["refused"]) == (table == "filled") and not report["exact"]
         assert text in (report["refused"] or report["warnings"][-1])
 

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from kingbus.cli.common.outcomes import ExitCode
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.event_kinds import every_kind_of_transaction
 from tests.support.installations import MARIADB, Installation
@@ -153,7 +154,7 @@ def test_binlog_find_lists_all_changes_to_a_table_from_a_node_or_the_archive(wor
     assert not node.command("source", "stop").returncode
     behind = node.command("binlog", "find", "--table", "shop.orders2")
     assert "shop.orders2" in behind.stdout
-    assert "the receiver is not running" in behind.stderr
+    assert "the receiver is not running" in behind.stderr and behind.returncode == ExitCode.NOT_EXACT
 
     cluster.stop()
     offline = run_kingbus("binlog", "find", "--json", "--table", "shop.orders", "--data-dir", str(node.data_dir))
@@ -184,3 +185,23 @@ def test_binlog_find_reports_each_transaction_type_once_at_its_binlog_position(
     )
     large = found(node, "--table", "t.big", "--kind", "insert")
     assert [each["rows"] for each in large] == [1, 1]
+
+
+def test_a_search_is_not_exact_if_a_statement_may_have_written_through_a_trigger(world: World) -> None:
+    source, cluster = world.server(mariadb(), "source", server_id=1), world.cluster(count=1)
+    cluster.start_receiver(source, flavor="mariadb")
+    for statement in (
+        "SET binlog_format = MIXED",
+        "CREATE DATABASE shop",
+        "CREATE TABLE shop.orders (id INT PRIMARY KEY)",
+        "CREATE TABLE shop.trail (id INT PRIMARY KEY)",
+        "CREATE VIEW shop.report AS SELECT * FROM shop.orders",
+        "CREATE TRIGGER shop.note AFTER INSERT ON shop.orders FOR EACH ROW INSERT INTO trail VALUES (NEW.id)",
+        "INSERT INTO shop.orders VALUES (1)",
+    ):
+        source.execute(statement)
+    wait_for_end(cluster, source)
+
+    for table, code in ("orders", ExitCode.EXACT), ("trail", ExitCode.NOT_EXACT):
+        done = cluster.nodes[0].command("binlog", "find", "--table", f"shop.{table}", "--from", "1 hour ago")
+        assert (done.returncode, "statement that uses orders" in done.stderr) == (code, bool(code)), done

@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.recovery import checks
 from kingbus.procedures.recovery.target import RestoredServer
@@ -208,7 +209,7 @@ def recovered(node: KingbusNode, server: MySQLServer, *options: str) -> str:
         *("recover", "run", "--target", f"mysql://{ADMIN_USER}@127.0.0.1:{server.port}", *options),
         environment={"KINGBUS_ADMIN": node.admin_url, "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD},
     )
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == ExitCode.NOT_EXACT * ("The result is not exact" in done.stdout), done.stderr
     return done.stdout
 
 
@@ -243,14 +244,14 @@ def test_recovery_skips_thousands_of_transactions_of_a_batch_job(world: World, f
     new = world.server(installation, "new", server_id=2)
     plan = node.command("recover", "plan", "--backup-gtids", "", *options)
     assert f"Selected: {runs + (not is_mysql):,} transactions" in plan.stderr, plan.stderr
-    begun = node.command("recover", "begin", "--after", dependent, *options)
+    begun = node.command("recover", "begin", "--after", dependent, *options, "--accept-inexact")
     assert begun.stdout.count("BEGIN; COMMIT;") == runs * is_mysql, begun.stderr
     if is_mysql:  # MariaDB's rows name no connection, so there the update is selected too
         assert "depend on the left-out changes: 1." in plan.stdout and f"{dependent}  update" in plan.stdout
         assert dependent in begun.stderr
         options += ["--without", dependent]
     assert "holds exactly" in recovered(node, new, "--after", dependent, *options)
-    said = recovered(node, new, "--after", dependent)  # the relay remembers it
+    said = recovered(node, new, "--after", dependent, "--accept-inexact")  # the relay remembers it
     assert f" and {runs:,} more" in said
     wanted = {"shop.t": (0, 0), "shop.good": old.checksums()["shop.good"]}
     assert new.checksums() == wanted
@@ -293,5 +294,5 @@ def test_any_skipped_mariadb_transaction_is_sent_as_an_empty_transaction(world: 
     wait_for(lambda: node.receiver_status()["current_gtid"] == last, what="all of it")
     for number, only in enumerate(([], ["--only", "shop.*"]), 2):
         new = world.server(mariadb, f"new{number}", server_id=number)
-        recovered(node, new, *left_out, *only)
+        recovered(node, new, *left_out, *only, "--accept-inexact")
         assert new.checksums() == old.checksums() | {"shop.t": (0, 0)}

@@ -57,6 +57,7 @@ def test_recovery_test_checker_rejects_wrong_data_and_unnecessary_warnings(pool:
     ("status", "stdout", "stderr"),
     [
         (0, "done\n", ""),
+        (0, '{"exact": false, "warnings": ["it is not"], "refused": null}', ""),
         (0, '{"exact": true, "warnings": ["it is not"], "refused": null}', ""),
         (1, '{"exact": false, "warnings": [], "refused": "no hint"}', "kingbus: no hint\n"),
         (2, "", "kingbus: no such option (see --help)\n"),

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.recovery.plan import find_missing_gtids
 from tests.support import backups, installations, servers
 from tests.support.cluster import KingbusCluster, run_kingbus
@@ -79,7 +80,8 @@ class Scene:
             environment={"KINGBUS_ADMIN": self.node.admin_url, "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD},
             seconds=120,
         )
-        assert done.returncode == code, done.stderr + done.stdout
+        is_inexact = "The result is not exact" in done.stdout
+        assert done.returncode == (code or ExitCode.NOT_EXACT * is_inexact), done.stderr + done.stdout
         for caution in re.findall("^Caution: (.*)", done.stdout, re.MULTILINE):
             assert f"kingbus: warning: {caution}" in done.stderr
         assert ("result is not exact" in done.stdout) <= ("result is not exact" in done.stderr)
@@ -154,7 +156,7 @@ def test_recovery_restores_a_dropped_table_with_cascading_parents_in_one_run(wor
     scene.copy_back(said)
     assert scene.source.checksums() == wanted
     said = scene.recover(options + printed("the command with --only shop.items(.*)\\.", said))
-    assert "replace shop.items, shop.orders at the source" in said
+    assert "newer rows in shop.items, shop.orders" in said, "the copy has written them"
 
 
 @pytest.mark.thorough
@@ -190,6 +192,18 @@ def test_table_recovery_follows_table_renames(world: World, flavor: str, name: s
     scene.copy_back(said)
     assert scene.source.value(f"SELECT SUM(id) FROM shop.{today}") == 2
     assert "`customers`" in scene.source.execute(f"SHOW CREATE TABLE shop.{today}")[0][1]
+
+
+def test_printed_commands_replace_no_newer_rows(world: World) -> None:
+    scene = Scene(world, "mariadb")
+    backup, lost = scene.restore(), scene.source.checksums()["shop.t"]
+    mistake = scene.write("DELETE FROM shop.t")
+    scene.write("INSERT INTO shop.t (id) VALUES (77)")
+    today = scene.source.checksums()
+
+    scene.copy_back(scene.recover(f"{backup} --before {mistake} --only shop.t"))
+
+    assert scene.source.checksums() == today | {"recovered_shop.t": lost}
 
 
 @pytest.mark.thorough
@@ -229,10 +243,15 @@ def test_recovery_restores_a_dropped_schema_including_system_versioned_rows(worl
     scene.write("CREATE TRIGGER shop.twice BEFORE INSERT ON shop.t FOR EACH ROW SET NEW.v = 2")
     queries = "SELECT f FROM shop.h FOR SYSTEM_TIME ALL ORDER BY 1", "SHOW CREATE DATABASE shop"
     wanted = [*map(scene.source.execute, queries), scene.source.checksums()]
-    said = scene.recover(f"{backup} --before {scene.write('DROP DATABASE shop')} {SHOP}")
+    options = f"{backup} --before {scene.write('DROP DATABASE shop')} {SHOP} --accept-inexact"
+    said = scene.recover(options)
     assert "Caution: This server lacks the changes of trigger shop.twice" in said
     assert "Caution: A dump rounds the FLOAT values in all rows of shop.h" in said
-    scene.copy_back(said)
+    assert "mariadb-dump" not in said
+    change = "SET STATEMENT sql_log_bin = 0, system_versioning_alter_history = KEEP FOR ALTER TABLE shop.h MODIFY f {}"
+    scene.restored.execute(change.format("DOUBLE"))
+    scene.copy_back(scene.recover(options))
+    scene.source.execute(change.format("FLOAT"))
     assert [*map(scene.source.execute, queries), scene.source.checksums()] == wanted
 
 
@@ -272,8 +291,9 @@ def test_hints_printed_by_a_refused_table_recovery_work_verbatim(world: World, f
     assert found.stdout.count("UPDATE crm.t") == 2, found
     options += printed(r"add( --without \S+)\.", said)
     assert "Next: kingbus recover run" in scene.recover(options, command="plan")
+    assert "--accept-inexact" in scene.recover(options, code=1)
     for _ in range(2):
-        said = scene.recover(options)
+        said = scene.recover(f"{options} --accept-inexact")
         assert "has reached" in said
         assert "out of date: shop.notes" in said
         assert re.search("trigger shop.twice.*procedure shop.nothing.*foreign key of shop.t", said)

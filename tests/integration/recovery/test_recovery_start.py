@@ -10,6 +10,7 @@ import pymysql
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
+from kingbus.cli.common.outcomes import ExitCode
 from tests.drills.recovery.drills import type_by_hand
 from tests.drills.recovery.hints import hint_in
 from tests.support import backups, servers
@@ -19,6 +20,9 @@ from tests.support.waiting import wait_for
 from tests.support.world import World
 
 pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
+
+
+INEXACT = "--accept-inexact"
 
 
 class Scene:
@@ -72,7 +76,8 @@ class Scene:
             environment={"KINGBUS_ADMIN": self.node.admin_url, "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD},
             seconds=120,
         )
-        assert done.returncode == code, done.stderr + done.stdout
+        is_inexact = "The result is not exact" in done.stdout
+        assert done.returncode == (code or ExitCode.NOT_EXACT * is_inexact), done.stderr + done.stdout
         return done
 
 
@@ -132,7 +137,7 @@ def test_recovery_refuses_a_restored_server_whose_data_does_not_match_gtid_execu
         assert why in scene.recover("--backup-gtids", tuesday, *end, code=1).stderr
         assert scene.restored.checksums() == before
     scene.restore("thursday", wednesday)
-    said = scene.recover("--backup-gtids", wednesday, *end).stdout
+    said = scene.recover("--backup-gtids", wednesday, *end, INEXACT).stdout
     assert "has reached" in said and "differ from the log" in said
 
     scene.restore("tuesday", tuesday)
@@ -144,7 +149,7 @@ def test_recovery_refuses_a_restored_server_whose_data_does_not_match_gtid_execu
 
     scene.restore("monday", wednesday)
     scene.on_server("SET sql_log_bin=0; UPDATE shop.t SET v = 9 WHERE id = 4; SET sql_log_bin=1")
-    assert "has reached" in scene.recover("--backup-gtids", monday, *end).stdout
+    assert "has reached" in scene.recover("--backup-gtids", monday, *end, INEXACT).stdout
 
 
 def test_recovery_error_hints_fix_gtid_holes_reloaded_backups_and_memory_tables(world: World) -> None:
@@ -188,10 +193,11 @@ def test_recovery_error_hints_fix_gtid_holes_reloaded_backups_and_memory_tables(
     scene.restored.stop()
     scene.restored.start().execute("SELECT * FROM shop.seen")
     last = scene.write("DELETE FROM shop.sessions WHERE id = 1", "INSERT INTO shop.t VALUES (3)")
-    refusal = scene.recover("--after", last, code=1)
+    assert INEXACT in scene.recover("--after", last, code=1).stderr
+    refusal = scene.recover("--after", last, INEXACT, code=1)
     assert "any rows that shop.seen, shop.sessions had at the backup" in refusal.stderr
     scene.follow(refusal)
-    scene.recover("--after", last)
+    scene.recover("--after", last, INEXACT)
     scene.on_server(re.search(r"in the same way: (.*)\)", refusal.stderr)[1])
     assert scene.restored.checksums() == scene.source.checksums()
 
@@ -241,8 +247,9 @@ def test_recovery_checks_backup_rows_of_keyless_and_myisam_tables(world: World, 
     )
     empty = scene.back_up("empty")
     scene.restore("empty", empty)
-    said = scene.recover("--backup-gtids", empty, "--after", scene.write()).stdout
-    assert "has reached" in said and "Warning: no row could be compared" in said
+    done = scene.recover("--backup-gtids", empty, "--after", scene.write(), INEXACT)
+    assert "no row could be compared" in done.stderr
+    assert ("holds exactly" if scene.is_mariadb else "CLONE copies only") in done.stdout
 
     scene.write(
         "INSERT INTO shop.log VALUES (1, NULL, 1.2345678), (1, NULL, 0), (2, 'b', 0), (3, 'c', 0)",
@@ -258,7 +265,7 @@ def test_recovery_checks_backup_rows_of_keyless_and_myisam_tables(world: World, 
     assert "of shop.log already has the change" in scene.recover(*options, code=1).stderr
     scene.restore("monday", monday)
     scene.on_server("SET sql_log_bin=0; DELETE FROM shop.old; SET sql_log_bin=1")
-    said = scene.recover(*options).stdout
+    said = scene.recover(*options, INEXACT).stdout
     assert "has reached" in said and "the row 1 of shop.old is not as" in said
     scene.restore("monday", monday)
     said = scene.recover(*options).stdout
@@ -277,7 +284,7 @@ def test_recovery_warns_that_clone_left_myisam_tables_empty(world: World) -> Non
     )
     backups.clone_files(scene.source, world.directory / "clone")
     backups.start_from(scene.restored, world.directory / "clone")
-    said = scene.recover("--after", scene.write("INSERT INTO shop.t VALUES (2)")).stdout
+    said = scene.recover("--after", scene.write("INSERT INTO shop.t VALUES (2)"), INEXACT).stdout
     assert "has reached" in said
     assert "any rows that shop.old had at the backup are missing on the restored server: CLONE copies only" in said
     assert scene.restored.checksums() == scene.source.checksums() | {"shop.old": (0, 0)}
@@ -307,7 +314,7 @@ def test_recovery_checks_the_restored_server_for_effects_of_the_bad_transaction(
 
     scene.restore("plain", gtids)
     options = "--backup", str(plain), "--before", mistakes[0]
-    assert "finished before the mistake" in scene.recover(*options).stdout
+    assert "finished before the mistake" in scene.recover(*options, code=1).stderr
     os.utime(plain, (1, 1))
     assert "holds exactly" in scene.recover(*options).stdout
 
@@ -337,7 +344,7 @@ def test_recovery_checks_rows_changed_by_skipped_transactions_on_the_restored_se
         scene.restore("before", gtids := scene.back_up("before"))
         gtid = scene.write(mistake)
         scene.write(*later)
-        return scene.recover("--backup-gtids", gtids, "--without", gtid, *options).stdout
+        return scene.recover("--backup-gtids", gtids, "--without", gtid, INEXACT, *options).stdout
 
     said = without(
         "UPDATE shop.c, shop.bag SET v = 0, t = 'x' WHERE id < 3",
@@ -396,7 +403,7 @@ def test_recovery_does_not_claim_to_have_verified_rows_it_could_not_check(world:
     )
     scene.back_up("late")
     scene.restore("late", gtids)
-    said = scene.recover("--backup-gtids", gtids, "--before", mistake).stdout
+    said = scene.recover("--backup-gtids", gtids, "--before", mistake, INEXACT).stdout
     assert said.count("has the rows that the mistake wrote") == 2, said
 
     # A failed ALTER is logged too, and changes nothing.
@@ -408,7 +415,7 @@ def test_recovery_does_not_claim_to_have_verified_rows_it_could_not_check(world:
     found = scene.node.command("binlog", "find", "--table", "shop.u", "--kind", "insert").stdout
     assert other in found and "shop.t" not in found, found
     scene.restore("sound", gtids)
-    said = scene.recover("--backup-gtids", gtids, "--without", mistake).stdout
+    said = scene.recover("--backup-gtids", gtids, "--without", mistake, INEXACT).stdout
     assert said.count("Warning:") == 1 and "table shop.u was created" in said, said
 
     scene.restore("sound", gtids := scene.back_up("sound"))
@@ -422,11 +429,11 @@ def test_recovery_does_not_claim_to_have_verified_rows_it_could_not_check(world:
     options = "--backup-gtids", gtids, "--without", mistake
     said = scene.recover(*options, code=1).stderr
     assert f"column e of shop.t was made NOT NULL by {required}" in said, said
-    said = scene.recover(*options, "--before", required).stdout
+    said = scene.recover(*options, "--before", required, INEXACT).stdout
     assert "column n of shop.t was added" in said and "is not exact" in said, said
     scene.on_server("SET sql_log_bin = 0; UPDATE shop.t SET n = 1, e = 'a'")
     end = re.search(r"has reached (\S+)", said)[1]
-    assert "has reached" in scene.recover("--backup-gtids", end, "--without", mistake).stdout
+    assert "has reached" in scene.recover("--backup-gtids", end, "--without", mistake, INEXACT).stdout
 
 
 def test_mariadb_recovery_hint_resolves_lost_memory_table_rows(world: World) -> None:
@@ -441,8 +448,9 @@ def test_mariadb_recovery_hint_resolves_lost_memory_table_rows(world: World) -> 
     scene.restore("dump", gtids)
     scene.restored.restart()
     last = scene.write("DELETE FROM shop.sessions WHERE id = 1", "INSERT INTO shop.t VALUES (3)")
-    refusal = scene.recover("--backup-gtids", gtids, "--after", last, code=1)
+    assert INEXACT in scene.recover("--backup-gtids", gtids, "--after", last, code=1).stderr
+    refusal = scene.recover("--backup-gtids", gtids, "--after", last, INEXACT, code=1)
     scene.follow(refusal)
-    scene.recover("--backup-gtids", gtids, "--after", last)
+    scene.recover("--backup-gtids", gtids, "--after", last, INEXACT)
     scene.on_server(re.search(r"in the same way: (.*)\)", refusal.stderr)[1])
     assert scene.restored.checksums() == scene.source.checksums()

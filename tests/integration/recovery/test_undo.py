@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.recover.commands import recover_group
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.undo import rights
@@ -45,6 +46,8 @@ class Shop:
         self.cluster = world.cluster(count=1, archive={"to": str(archive)})
         flavor = {"flavor": "mariadb"} if self.is_mariadb else {}
         self.cluster.start_receiver(self.source, **flavor)
+        self.consent: list[str] = []
+        """Options for every undo whose refusal is not expected to name them."""
         self.connection = self.source.connect()
         self.run("SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'")
         needs, tables = (
@@ -89,15 +92,16 @@ class Shop:
         places += ["--admin", self.cluster.nodes[0].admin_url]
         done = CliRunner().invoke(
             recover_group,
-            ["undo", *words, *places, "--json"],
+            ["undo", *words, *(each for each in self.consent if each != refused), *places, "--json"],
             env={"KINGBUS_TARGET_PASSWORD": "pw"},
             catch_exceptions=False,
         )
-        assert done.exit_code == bool(refused) and refused in done.stderr, done.stderr
+        report = json.loads(done.stdout)
+        code = ExitCode.FAILED if refused else ExitCode.EXACT if report["exact"] else ExitCode.NOT_EXACT
+        assert done.exit_code == code and refused in done.stderr, done.stderr
         wait_for(self._has_undo_session_ended, what="the session's end, which 5.6 and 5.7 log")
         if refused or "--apply" not in words:
             assert self.rows() == before
-        report = json.loads(done.stdout)
         if path := report["skipped_file"]:
             report["skipped"] = list(map(json.loads, Path(path).read_text().splitlines()))
             Path(path).unlink()
@@ -223,7 +227,8 @@ def coincidences(shop: Shop) -> None:
     assert "shows no undo" in shop.undo(gtid)["warnings"][-1]
     gtid = shop.mistake("DELETE FROM t")
     shop.run("INSERT t (id) VALUES (1); DELETE FROM t")
-    assert "had their keys" in shop.undo(gtid, "--apply")["warnings"][-1]
+    shop.undo(gtid, "--apply", refused="--accept-inexact")
+    assert "had their keys" in shop.undo(gtid, "--apply", "--accept-inexact")["warnings"][-1]
 
 
 def one_mistake_after_the_other(shop: Shop) -> None:
@@ -698,7 +703,7 @@ def migrations_within_a_job(shop: Shop) -> None:
                 gtids.append(shop.mistake(line[1:].format(t=name)))
             else:
                 shop.run(";".join(line.format(t=t, key=key) for t in (name, f"twin_{name}")))
-        report = shop.undo(*gtids, "--apply")
+        report = shop.undo(*gtids, "--apply", "--accept-inexact")
         assert report["applied"] and "how the copied values were" in str(report["warnings"])
         query = "SELECT * FROM {}2 ORDER BY id"
         assert shop.run(query.format(name)) == shop.run(query.format(f"twin_{name}"))
@@ -721,7 +726,7 @@ def migrations_that_rows_do_not_fit(shop: Shop) -> None:
         ("MODIFY p TINYINT", "column p was narrowed"),
         (
             "ADD q INT; UPDATE o SET q = p WHERE id = 1; ALTER TABLE o DROP p",
-            "",  # One written row is no evidence of a move, so the undo only warns.
+            "--accept-inexact",  # One written row is no evidence of a move, but a doubt.
         ),
     ):
         gtid = shop.mistake(
@@ -729,7 +734,8 @@ def migrations_that_rows_do_not_fit(shop: Shop) -> None:
             "INSERT o VALUES (1, 1, 1, NOW()), (2, 1, 999, NULL); DELETE FROM o WHERE id = 2"
         )
         shop.run(f"ALTER TABLE o {migration}")
-        report = shop.undo(gtid, "--apply", refused=reason)
+        shop.undo(gtid, "--apply", refused=reason)
+    report = shop.undo(gtid, "--apply", "--accept-inexact")
     assert "column p of shop.o was dropped" in str(report["warnings"])
     shop.run("DELETE FROM o WHERE id = 2")
     gtid = shop.mistake("UPDATE o SET u = 0")
@@ -877,8 +883,9 @@ def old() -> Installation:
 def test_undo_command_reverts_supported_transactions_and_refuses_unsafe_transactions(
     world: World, installed: Callable[[], Installation]
 ) -> None:
-    """The cases share one server."""
+    """The cases share one server, so each follows the DDL of the others. Their rows are judged, not their doubts."""
     shop = Shop(world, installed())
+    shop.consent = ["--accept-inexact"]
     with contextlib.closing(shop.connection):
         for case in (
             privileges_are_granted_as_advised,

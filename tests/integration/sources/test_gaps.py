@@ -56,7 +56,7 @@ def test_gtids_added_to_gtid_purged_at_the_source_can_be_accepted_as_a_gap(world
 
     assert ADDED in node.command("binlog", "list").stdout
     exported = node.command("binlog", "export", "--to", str(world.directory / "exported"))
-    assert exported.returncode == 0 and ADDED in exported.stderr, exported.stderr
+    assert exported.returncode == 4 and ADDED in exported.stderr, exported.stderr
 
 
 @pytest.mark.thorough

@@ -5,6 +5,7 @@ import subprocess
 from collections.abc import Sequence
 from typing import Any
 
+from kingbus.cli.common.outcomes import ExitCode
 from tests.support import servers
 from tests.support.cluster import run_kingbus
 from tests.support.installations import MYSQL_9
@@ -50,7 +51,8 @@ class Comparison(Scene):
         report = json.loads(done.stdout)
         assert not report["error"], report
         found = {each["table"].removeprefix("shop."): each for each in report["tables"] if each["verdict"] != "equal"}
-        assert (done.returncode, report["equal"]) == (int(bool(found)), not found), done
+        code = ExitCode.FAILED if found else ExitCode.NOT_EXACT if report["objects"] else ExitCode.EXACT
+        assert (done.returncode, report["equal"]) == (code, not found), done
         return found
 
 

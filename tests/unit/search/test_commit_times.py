@@ -91,6 +91,15 @@ async def test_recovery_target_time_gives_no_warning_when_commit_times_are_in_or
     assert await log.end(13.5) == (2, [])
 
 
+@pytest.mark.parametrize("caught_up", [False, True])
+async def test_a_whole_second_is_no_doubt_at_a_busy_source_that_logs_only_seconds(caught_up: bool) -> None:
+    log = Log()
+    for stamp in (11.5, 12.4, 12.999, 13.01, 13.6, 14.2):
+        log.add(stamp, exact=False, received=stamp + 0.005 if caught_up else 100, caught_up=caught_up)
+    assert await log.end(13) == (2 if caught_up else 3, [])
+    assert (await log.end(13.5))[1], "a transaction of that second may lie on either side"
+
+
 async def test_recovery_target_time_uses_immediate_commit_times_and_warns_of_source_lag() -> None:
     """The doubt names both sides, and the end that the first server had at that time."""
     log = Log()

@@ -9,6 +9,7 @@ import trio
 
 from kingbus.admin.http import find_routes
 from kingbus.archive.errors import ArchiveEncryptionKeyError
+from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.main import run_cli_command
 from kingbus.relay import walk
 from kingbus.relay.served_rows import PurgedWhileReadingError
@@ -61,11 +62,11 @@ def test_times_are_shown_in_utc(log: RelayNode, capsys: Captured, monkeypatch: p
 def test_find_reports_gtids_missing_from_the_log(log: RelayNode, capsys: Captured) -> None:
     """What is there is found nevertheless."""
     own = str(gtids("a:1"))[:36]
-    assert run_cli_command(["binlog", "find", "--gtid", f"{own}:9-11", "--json"]) == 0
+    assert run_cli_command(["binlog", "find", "--gtid", f"{own}:9-11", "--json"]) == ExitCode.NOT_EXACT
     output = capsys.readouterr()
     assert [each["gtid"] for each in json.loads(output.out)] == [f"{own}:9"]
     assert output.err == f"kingbus: {own}:10-11 is not in the log that the relay has received\n"
-    assert run_cli_command(["binlog", "find", "--gtid", "0-1-7", "--json"]) == 0
+    assert run_cli_command(["binlog", "find", "--gtid", "0-1-7", "--json"]) == ExitCode.NOT_EXACT
     assert capsys.readouterr().err == "kingbus: 0-1-7 is not in the log that the relay has received\n"
 
 
@@ -81,9 +82,12 @@ def test_find_warns_if_the_time_range_starts_before_the_oldest_binlog(api: Runni
     why = "kingbus: log and archive only begin at 2023-11-14T22:13:20Z\n"
     for time, told in ((early, why), (begins, "")):
         for option in ("--from", "--to"):
-            assert run_cli_command(["binlog", "find", option, time, "--json"]) == 0
+            assert run_cli_command(["binlog", "find", option, time, "--json"]) == (ExitCode.NOT_EXACT if told else 0)
             assert capsys.readouterr().err == told
-    assert run_cli_command(["binlog", "find", "--from", early, "--gtid", str(gtids("a:1")), "--json"]) == 0
+    assert (
+        run_cli_command(["binlog", "find", "--from", early, "--gtid", str(gtids("a:1")), "--json"])
+        == ExitCode.NOT_EXACT
+    )
     assert (
         capsys.readouterr().err
         == f"{why[:-1]}; {gtids('a:1')} is older than log and archive, so it cannot be searched\n"
@@ -232,7 +236,7 @@ def test_find_warns_and_searches_only_the_log_if_the_archive_is_unreachable(
     archived = ArchivedNode(log)
     archived.store.calls_left = 0
     api.pair.n2.channel.archive = archived.archiver
-    assert run_cli_command(["binlog", "find", "--kind", "DDL", "--json"]) == 0
+    assert run_cli_command(["binlog", "find", "--kind", "DDL", "--json"]) == ExitCode.NOT_EXACT
     output = capsys.readouterr()
     assert len(json.loads(output.out)) == 2
     assert "only the log was searched, not the archive: " in output.err
@@ -254,7 +258,7 @@ def test_a_wrong_archive_key_fails_only_searches_that_need_the_archive(
     archived = ArchivedNode(node)
     monkeypatch.setattr(archived.catalogue, "load", load)
     api.pair.n2.channel.relay, api.pair.n2.channel.archive = node.relay, archived.archiver
-    assert run_cli_command(["binlog", "find"]) == 0
+    assert run_cli_command(["binlog", "find"]) == ExitCode.NOT_EXACT
     archived.purge(1)
     began = node.relay.state.files[0].first_time
     for options in (f"--gtid {gtids('a:2')}", f"--from {began + 1}"):

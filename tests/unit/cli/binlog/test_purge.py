@@ -28,12 +28,15 @@ def api_with_loss(api: RunningApi) -> RunningApi:
     return api
 
 
-def test_non_interactive_purge_warns_about_cut_off_replicas_without_prompting(
+def test_without_a_terminal_a_purge_that_cuts_off_replicas_needs_yes(
     api_with_loss: RunningApi, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """By host and uuid, on stderr."""
-    assert run_cli_command(PURGE) == 0
-    assert "replica db7 3e11, last seen 20" in capsys.readouterr().err
+    assert run_cli_command(PURGE) == 1
+    said = capsys.readouterr().err
+    assert "replica db7 3e11, last seen 20" in said and "add --yes" in said
+    assert not api_with_loss.pair.n1.purger.asked
+    assert run_cli_command([*PURGE, "--yes"]) == 0
     assert api_with_loss.pair.n1.purger.asked == ["binlog.000002"]
 
 
