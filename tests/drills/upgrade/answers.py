@@ -239,6 +239,8 @@ class Answers:
             self._ask(f"member update {name} --peer-url {urls[0]}", repeats=True)
             self._ask(f"member replace {name} {name}-next --peer-url {urls[1]}", repeats=True)
             self._ask(f"member remove {name}-next", repeats=True)
+            self._ask(f"member add {name}-last --peer-url {urls[0]} --learner", repeats=True)
+            self._ask(f"member keep {' '.join(each.name for each in cluster)}", repeats=True)
         self._ask(f"storage verify --data-dir {node.data_dir}")
         self._ask(f"storage recover --force-new-cluster --data-dir {node.data_dir} --yes-i-am {name}")
         shutil.rmtree(node.data_dir)
