@@ -236,6 +236,7 @@ class Database:
         return rows, gtids
 
     def _load(self, rows: tuple[tuple[Any, ...], ...], gtids: str) -> None:
+        monitor = "SLAVE MONITOR" if self.is_mariadb else "REPLICATION CLIENT"
         self.detach()
         self._run(
             "SET sql_log_bin = 0",
@@ -244,6 +245,7 @@ class Database:
             f"DELETE FROM {TABLE}",
             f"CREATE USER IF NOT EXISTS {_APPLICATION} IDENTIFIED BY '{_APPLICATION}'",
             f"GRANT INSERT ON {TABLE} TO {_APPLICATION}",
+            f"GRANT {monitor} ON *.* TO {servers.REPLICATION_USER}",
         )
         if rows:
             self._run(f"INSERT INTO {TABLE} VALUES {', '.join(map(repr, rows))}")

@@ -7,7 +7,7 @@ from tests.support.event_kinds import an_incident
 from tests.support.installations import Installation
 from tests.support.managed_drills import SERVERS, own_servers
 from tests.support.problem_drills import Operator, Seen, drills, printed, without_load
-from tests.support.scenes.failover import address, assert_equal, attach, promote, wait_pulling
+from tests.support.scenes.failover import address, assert_equal, attach, promote, show_channels, wait_pulling
 from tests.support.scenes.histories import Story, built_from, commit_empty
 from tests.support.scenes.standbys import primary, relay, standby, wait_received
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
@@ -229,6 +229,7 @@ def test_accepting_the_gtid_gap_resumes_replication_from_a_source_restored_from_
 
     # In place of the later transactions, which its rows might not fit.
     commit_empty(stale, source.value("SELECT GTID_SUBTRACT(@@gtid_executed, %s)", story.had))
+    show_channels(stale)
     stale.execute("SET GLOBAL read_only = ON")
     good = built_from(source, world, server_id=5)
     good.execute("SET GLOBAL read_only = ON")

@@ -9,7 +9,7 @@ import pytest
 from tests.support import workload
 from tests.support.cluster import KingbusCluster
 from tests.support.installations import Installation
-from tests.support.scenes.failover import address, assert_equal, attach, promote, relayed, wait_pulling
+from tests.support.scenes.failover import address, assert_equal, attach, promote, relayed, show_channels, wait_pulling
 from tests.support.scenes.semi_sync import (
     Committing,
     Spelling,
@@ -93,6 +93,7 @@ def test_a_listed_candidate_automatically_replaces_a_lost_source(world: World, m
     new = world.server(modern, "new", server_id=2)
     cluster = world.cluster(count=1)
     node = cluster.nodes[0]
+    show_channels(new)
     cluster.start_receiver(old, mysql_addrs=[address(old), address(new)])
     cluster.start_listeners()
     attach(new, node)
@@ -115,12 +116,13 @@ def test_a_lagging_candidate_becomes_the_source_once_it_has_caught_up(world: Wor
     new = world.server(modern, "new", server_id=2)
     cluster = world.cluster(count=1)
     node = cluster.nodes[0]
+    show_channels(new)
     cluster.start_receiver(old, mysql_addrs=[address(old), address(new)])
     cluster.start_listeners()
     attach(new, node)
     workload.small_transactions(old, 20)
     assert_equal([new], old)
-    new.stop_replica()
+    promote(new)
     before = new.gtid_executed()
     workload.small_transactions(old, 3)
     everything = old.gtid_executed()
@@ -134,7 +136,7 @@ def test_a_lagging_candidate_becomes_the_source_once_it_has_caught_up(world: Wor
 
     wait_for(named, what=f"{lacking} to be named", seconds=60, explain=cluster.logs)
     assert node.status()["executed_gtid_set"] == everything
-    new.start_replica()
+    attach(new, node)
     new.wait_for_gtids(everything)
     promote(new)
     wait_pulling(cluster, new)
@@ -328,6 +330,7 @@ def test_a_failover_loses_no_acknowledged_commit(world: World) -> None:
     workload.make_tables(old)
     new = world.server(modern, "new", server_id=2, extra=spelling.source_settings)
     cluster = world.cluster()
+    show_channels(new)
     cluster.start_receiver(old, semi_sync=True, mysql_addrs=[address(old), address(new)])
     cluster.start_listeners()
     wait_acknowledging(cluster, spelling, old)
@@ -462,6 +465,7 @@ def test_a_promoted_mariadb_replica_becomes_the_source(world: World, mariadb: In
     new = world.server(mariadb, "new", server_id=2)
     cluster = world.cluster(count=1)
     node = cluster.nodes[0]
+    show_channels(new)
     cluster.start_receiver(old, flavor="mariadb", mysql_addrs=[address(old), address(new)])
     cluster.start_listeners()
     attach(new, node)

@@ -3,7 +3,8 @@
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
 from tests.support.installations import Installation
-from tests.support.servers import MySQLServer
+from tests.support.mariadb import MariaDBServer
+from tests.support.servers import REPLICATION_USER, MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -27,6 +28,14 @@ def address(server: MySQLServer) -> str:
 def promote(server: MySQLServer) -> None:
     server.stop_replica()
     server.execute("RESET REPLICA ALL")
+
+
+def show_channels(server: MySQLServer) -> None:
+    """Let the relay's account see that this standby is detached, so that it is followed before its first write."""
+    privilege = "SLAVE MONITOR" if isinstance(server, MariaDBServer) else "REPLICATION CLIENT"
+    with server.connect() as session, session.cursor() as cursor:
+        cursor.execute("SET sql_log_bin = 0")
+        cursor.execute(f"GRANT {privilege} ON *.* TO {REPLICATION_USER}")
 
 
 def relayed(

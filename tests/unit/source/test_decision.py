@@ -126,7 +126,7 @@ EXAMPLES = {
     "unproven": lambda: asked(server(B), **NAMED, proof=HistoryComparison(refusal="no")),
     "peer": lambda: asked(server(B, read_only=True), choice={"is_replica": True}, health="doubtful"),
     "moved": lambda: asked(server(B, address="a:1"), health="doubtful"),
-    "promoted": lambda: asked(server(B), health="lost"),
+    "promoted": lambda: asked(server(B, replication="none"), health="lost"),
     "failover": lambda: asked(server(A), **REPLACED, **NAMED),
     "source": lambda: asked(server(A), proof=None, resumes_in_last_file=True),
 }
@@ -151,7 +151,8 @@ def test_each_source_choice_rule_gives_the_expected_action_for_its_example(code:
 @pytest.mark.parametrize(
     ("told", "health", "is_taken"),
     [
-        (server(B), "lost", True),
+        (server(B, replication="none"), "lost", True),
+        (server(B, replication="unseen"), "lost", False),
         (server(B), "doubtful", False),
         (server(B, f"{A}:1-5,{B}:1"), "doubtful", True),
         (server(B, gtid_owned=GtidSet.parse(f"{B}:1")), "doubtful", True),  # it waits for semi-sync
@@ -178,10 +179,12 @@ def test_a_former_source_that_has_rejoined_is_described_like_any_other_replica()
 
 def test_relay_returns_to_an_old_source_only_if_it_has_the_new_sources_transactions() -> None:
     later = f"{A}:1-5,{B}:1"
-    assert asked(server(A, later), **REPLACED, has=later, health="lost").code == "promoted"
-    assert asked(server(A), **REPLACED, has=later, health="lost").code == "retired"
+    assert asked(server(A, later, replication="none"), **REPLACED, has=later, health="lost").code == "promoted"
+    assert asked(server(A, replication="none"), **REPLACED, has=later, health="lost").code == "retired"
     # The successor's first transaction arrives while the retired server is being asked.
-    assert not asked(server(A), **REPLACED, has=later, had=f"{A}:1-5", health="lost").allows_replication
+    assert not asked(
+        server(A, replication="none"), **REPLACED, has=later, had=f"{A}:1-5", health="lost"
+    ).allows_replication
     assert asked(server(A, f"{A}:1-6"), **REPLACED, health="demoted").code == "second-writer"
     by_itself = {"reason": "promoted", "retired": [{"server_uuid": A}]}
     assert asked(server(A, f"{A}:1-6"), source=B, choice=by_itself, health="demoted").allows_replication

@@ -258,7 +258,9 @@ class CandidateSourceServer:
             return REASON_SERVER_PROMOTED
         # Unless the old source is lost, require proof that this server takes writes. A writable standby whose
         # replication was merely stopped would otherwise be mistaken for a new primary.
-        is_lost = health == "lost" and not is_source_awaiting_promotion(self.choice)
+        # An account that may not see the channels cannot rule that out.
+        is_detached = self.info.replication == "none"
+        is_lost = health == "lost" and is_detached and not is_source_awaiting_promotion(self.choice)
         return REASON_SERVER_PROMOTED if self.own_unrelayed_gtids or self.is_upstream_of_source or is_lost else ""
 
     @cached_property

@@ -134,6 +134,11 @@ def check_unpromoted_standby(case: CandidateSourceServer) -> SourceRuleExplanati
         return None
     if case.report.replicates_from_relay:
         return _replicates_from_relay_result(case)
+    if case.appears_promoted and case.info.replication == "unseen" and not case.is_equivalent_to_source:
+        return SourceRuleExplanation(
+            f"{case.address} is not written to, and the relay's account may not see whether it is still a replica",
+            f"If it was promoted: {case.failover_command}",
+        )
     if case.appears_promoted or case.is_equivalent_to_source:
         return SourceRuleExplanation(
             f"{case.address} is not written to, and the source is not lost, so the relay does not switch to this server"
