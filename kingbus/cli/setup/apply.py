@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.cli.common.options import TokenFileOption
-from kingbus.cli.common.outcomes import ask
+from kingbus.cli.common.outcomes import ExitCode, ask
 from kingbus.cli.common.output import print_stdout
 from kingbus.cli.common.trust import read_ca_certificates
 from kingbus.cli.setup import connection
@@ -128,12 +128,15 @@ def apply(
             else:
                 remaining += _list_for_connectors(site, folder, state)
             remaining += [*readers, *plan.reminders]
-            _say("", goal.await_goal(work))
+            is_ready, verdict = goal.await_goal(work)
+            _say("", verdict)
         finally:
             show_notes(map(complete, dict.fromkeys(work.notes)), "")
             # Also if the failover is not ready yet, because a repetition no longer knows of the changes.
             if remaining:
                 _say("What remains:", *(line for e in remaining for line in f"  * {complete(e)}".splitlines()))
+    if not is_ready:
+        raise typer.Exit(ExitCode.NOT_EXACT)
 
 
 def _say(*lines: str) -> None:

@@ -57,8 +57,8 @@ def _paste_change(site: Site, commands: list[str], *, may_pause: bool = False) -
     installation.follow_steps(site, told := site.answer(update))
     site.answer("\n".join(installs))
     proxies.heed_update(site, told)
-    told = site.answer(apply, codes=(0, 1) if may_pause else (0,))
-    if not (may_pause and "all is set up" in told):
+    told = site.answer(apply, codes=(0, 1, 4) if may_pause else (0, 4))
+    if not (may_pause and "all is set up" in told) and "would restart writable" not in told:
         expect("Automatic failover: ready", told)
     installation.paste_remaining_lines(site, told)
     if may_pause:

@@ -180,7 +180,7 @@ def install_bundle(site: Site, node: Machine) -> None:
 def apply(site: Site) -> None:
     """Run `setup apply`, add the lines that it names to `my.cnf`, and run the readiness check."""
     command = Section(_PAGE, "Apply").block("sh").strip()
-    told = site.answer(command)
+    told = site.answer(command, codes=(0, 4))  # 4 while the option files are still to be added
     expect("Automatic failover: ready", site.run("kingbus status"))
     for server in site.servers:
         file = f"site/{server.machine.name}.after.cnf"

@@ -28,9 +28,9 @@ def change(site: Site, update: str) -> None:
     for command in installs:
         site.type(command)
     proxies.heed_update(site, told)
-    # The guards' pause after a failover is the only excuse for exit status 1.
+    # The guards' pause after a failover is the only excuse for exit status 1. It is 4 while an option file is due.
     told = site.type(f"{apply} --yes || echo failed with $?")
-    is_pausing = "failed with" in told.splitlines()[-1]
+    is_pausing = "failed with" in told.splitlines()[-1] and "would restart writable" not in told
     if is_pausing:
         expect("all is set up", told)
     installation.paste_remaining_lines(site, told)

@@ -4,6 +4,7 @@ from functools import partial
 from typing import Final
 
 from kingbus.health.released_texts import read_obstacle
+from kingbus.problems import ProblemCode
 from kingbus.procedures.readiness.runner import assess_channel_readiness
 from kingbus.procedures.readiness.shortfalls import CheckedFeature, select_blocking_requirements
 from kingbus.procedures.setup.apply.context import PULL_SECONDS_MAX, Context
@@ -17,8 +18,8 @@ _PAUSE_HINTS: Final = {
 }
 
 
-def await_goal(context: Context) -> str:
-    """Return the line that says what is ready, once it is."""
+def await_goal(context: Context) -> tuple[bool, str]:
+    """Wait for the step. Return whether it is ready or needs the operator, and the line that says so."""
     nodes_up = len(context.site.nodes) - len(context.state.cluster.faults)
     if context.goal is CheckedFeature.FAILOVER:
         context.wait(partial(_why_not_guarded, context))
@@ -29,11 +30,15 @@ def await_goal(context: Context) -> str:
     context.wait(partial(_why_not_ready, context), PULL_SECONDS_MAX, pause=2.0)
     status = context.nodes.api.get_binlog_syncer_status()
     if context.goal is CheckedFeature.RELAY:
-        return f"Relay: ready, pulling from {status['current_addr']}"
+        return True, f"Relay: ready, pulling from {status['current_addr']}"
     if context.goal is CheckedFeature.SEMI_SYNC:
-        return f"Semi-sync: ready, commits at {status['current_addr']} are safe"
+        return True, f"Semi-sync: ready, commits at {status['current_addr']} are safe"
+    if writable := [e for e in status.get("problems", ()) if e["code"] == ProblemCode.INSTANCE_STARTS_WRITABLE]:
+        context.notes += [each["action"] for each in writable]
+        servers = ", ".join(each["subject"] for each in writable)
+        return False, f"Automatic failover: armed, but {servers} would restart writable until the my.cnf has read_only"
     candidate = status["failover"] and status["failover"]["candidate"]
-    return f"Automatic failover: ready{f', to {candidate}' if candidate else ''}"
+    return True, f"Automatic failover: ready{f', to {candidate}' if candidate else ''}"
 
 
 def _why_not_guarded(context: Context) -> str | None:
