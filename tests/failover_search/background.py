@@ -8,7 +8,7 @@ from functools import cache
 from typing import Final
 
 from kingbus.pb.command_pb2 import SourceChoice
-from kingbus.procedures.guard.witness import CommitSafety, SemiSyncEvidence
+from kingbus.procedures.guard.witness import STUCK_SECONDS, CommitSafety, SemiSyncEvidence
 from kingbus.servers.semi_sync import SemiSyncState, find_unacknowledged_commits_problem
 from kingbus.source.monitor import safety
 from kingbus.state.instances import record_source_writable
@@ -128,9 +128,21 @@ def witness(world: World, guard: int, *, has_notice: bool = False) -> World:
         known = known.updated_with_refused_connection(NOW, asked_at=NOW)
     elif not world.is_relay_up and known.safe_until:
         known = replace(known, safe_until=_BEFORE_OUTAGE)
+    if world.scenario.do_waits_last:
+        known = _watch_waits(world, guard, known)
     if not world.is_relay_up and 0 < known.safe_until < NOW:
         known = replace(known, safe_until=_BEFORE_OUTAGE)
     return world if known == agent.testimony else world.with_agent(guard, testimony=known)
+
+
+def _watch_waits(world: World, guard: int, known: SemiSyncEvidence) -> SemiSyncEvidence:
+    """Poll twice, with a long pause. `guard.runner` looks for a source that the relay misses."""
+    source = relay.source_of(world)
+    if not world.reaches(guard, source):
+        return known.updated_with_absence()
+    for now in (NOW - STUCK_SECONDS, NOW):
+        known = known.updated_with_waits(relay.facts(world, source), now, is_heard=world.is_pulling)
+    return known
 
 
 def _pass_by(world: World, guard: int, stall: Stall) -> World:

@@ -109,6 +109,15 @@ def confirming_shutdown(world: World) -> Iterator[Step]:
         yield _fault(f"{NAMES[source]} is shut down, and confirms its waiting commits", after)
 
 
+def watched_shutdown(world: World) -> Iterator[Step]:
+    """Shut the source down while the relay is up, and a guard sees the commits wait. Nobody has replaced it yet."""
+    source = relay.source_of(world)
+    is_watched = any(world.agents[each].is_running and world.reaches(each, source) for each in world.guards)
+    if world.is_relay_up and is_watched and mysql.has_waiting_commit(world, source):
+        after = stopped(mysql.end_waiting_commits(world, source, "confirmed"), source)
+        yield _fault(f"{NAMES[source]} is shut down, and confirms its waiting commits", after)
+
+
 def outage_with_shutdown(world: World) -> Iterator[Step]:
     """Count the shutdown during an outage as one fault, since people restart a database that hangs."""
     for outage in relay_outage(world):

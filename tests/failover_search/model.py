@@ -12,7 +12,8 @@ The model makes these assumptions, so it does not report what follows from them:
   source after every step. A guard may stall between any two steps.
 - Every crash of a lax server costs it rows, and its binary log always shows how it has stopped. A
   filter that nobody has seen before a restart removes it costs no rows, since nobody could know.
-- A source whose commits wait is shut down only during an outage of the relay, and before it is replaced.
+- A source whose commits wait is shut down only before it is replaced, and only during an outage of the relay or
+  after a guard has seen them wait for seconds.
 - A rejoin takes back exactly the transactions that the relay lacks.
 """
 

@@ -21,7 +21,7 @@ _ends_well: dict[World, bool] = {}
 
 def is_ready(world: World) -> bool:
     """Tell whether the status says ready while the source lives, and no guard is just reporting the exit."""
-    if any(each.is_awake and each.testimony.seen for each in world.agents):
+    if any(each.is_awake and (each.testimony.seen or each.testimony.is_stuck) for each in world.agents):
         return False
     is_up = world.is_relay_up and world.servers[relay.source_of(world)].is_up
     return is_up and bool(assess(world)[0])

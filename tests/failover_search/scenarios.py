@@ -65,6 +65,12 @@ SCENARIOS: Final = (
     Scenario(
         name="a shutdown confirms waiting commits", faults=_SHUTDOWNS, option_file=_WITH_SEMI_SYNC - {"read_only"}
     ),
+    Scenario(
+        name="a shutdown while the relay is cut off",
+        faults=(faults.watched_shutdown, *_FAILURES),
+        option_file=_WITH_SEMI_SYNC,
+        do_waits_last=True,
+    ),
     Scenario(name="a guard loses its memory", faults=(rare_faults.lost_memory, faults.crash)),
     Scenario(
         name="the only guard stalls at any step",

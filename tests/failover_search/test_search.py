@@ -49,13 +49,16 @@ def test_model_checker_fails_if_a_stalled_guard_overrules_another_or_trusts_its_
     assert ("one guard has watched throughout" if blocks else "no confirmed commit is lost") in broken
 
 
-def test_model_checker_reports_a_guard_that_replaces_a_source_after_a_shutdown_in_an_outage():
+@pytest.mark.parametrize(
+    ("name", "count"), [("a shutdown confirms waiting commits", 1), ("a shutdown while the relay is cut off", 2)]
+)
+def test_model_checker_reports_a_guard_that_replaces_a_source_after_a_confirming_shutdown(name, count):
     def assess(known, *arguments, **options):
-        return replace(known, was_lost=True).assess(*arguments, **options)
+        return replace(known, was_lost=True, has_left=False).assess(*arguments, **options)
 
-    scenario = next(each for each in SCENARIOS if each.name == "a shutdown confirms waiting commits")
+    scenario = next(each for each in SCENARIOS if each.name == name)
     careless = replace(scenario, rules=scenario.rules._replace(assess=assess))
-    (broken,) = Search(careless, stops_at_first=True).run(faults=1).violations
+    (broken,) = Search(careless, stops_at_first=True).run(faults=count).violations
     assert "no confirmed commit is lost" in broken
 
 

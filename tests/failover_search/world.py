@@ -83,6 +83,8 @@ class Scenario:
     lax: tuple[int, ...] = ()
     """The servers without durable flushing. They need `has_sightings`."""
     has_guard_run: bool = True
+    do_waits_last: bool = False
+    """Whether commits that begin to wait do so for seconds before the next step."""
     has_stalls: bool = False
     """Whether guards may stall; see `stalls`."""
     assess_readiness: Callable[..., tuple[str, FailoverObstacle | None]] = readiness.assess_failover_readiness

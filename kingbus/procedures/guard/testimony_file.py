@@ -5,6 +5,7 @@ in a file, so that it survives a restart of the guard.
 """
 
 import json
+import tempfile
 import threading
 import time
 from collections.abc import Callable
@@ -13,6 +14,7 @@ from dataclasses import asdict
 from pathlib import Path
 
 from kingbus.durable_files import replace_file_atomically
+from kingbus.errors import KingbusError
 from kingbus.procedures.guard.witness import SemiSyncEvidence
 
 
@@ -24,11 +26,20 @@ class SemiSyncEvidenceFile:
     """
 
     def __init__(self, directory: Path, channel: str) -> None:
+        """Raise KingbusError unless the file can be read and written, since an earlier run may have failed to."""
         self._path = directory / f"guard-doubt{'-' if channel else ''}{channel}.json"
         self._lock = threading.Lock()
         self._stored: SemiSyncEvidence | None = None
-        with suppress(OSError, ValueError, TypeError):
-            self._stored = SemiSyncEvidence(**json.loads(self._path.read_text()))
+        try:
+            with suppress(FileNotFoundError, ValueError, TypeError):
+                self._stored = SemiSyncEvidence(**json.loads(self._path.read_text()))
+            with tempfile.TemporaryFile(dir=directory, buffering=0) as trial:
+                trial.write(b"{}")
+        except OSError as error:
+            raise KingbusError(
+                f"the guard cannot keep its record {self._path.absolute()}: {error.strerror}",
+                hint="free some space there, or let the guard's user read and write; --save-to names the directory",
+            ) from error
         self._present = self._stored or SemiSyncEvidence()
 
     def evidence_for_source(self, source: str) -> SemiSyncEvidence:

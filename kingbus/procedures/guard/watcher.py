@@ -5,7 +5,7 @@ delays a failover.
 import math
 import threading
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeGuard
 
@@ -324,6 +324,19 @@ class ServerWatcher:
             self.server.close()
         return POLL_INTERVAL_SECONDS if facts.is_full else SEMI_SYNC_POLL_SECONDS
 
+    def look_for_stuck_source(self) -> None:
+        """Find out at once whether the source is still there, with a connection of the calling thread."""
+        address, account = self.server.address, self.steps.options.account
+        try:
+            with closing(account.create_server_connection(address, seconds=LOGIN_TIMEOUT_SECONDS)) as server:
+                facts = look(server, is_brief=True)
+        except ServerConnectionLostError:
+            self._testimony.update_evidence(address, SemiSyncEvidence.updated_with_absence)
+        except KingbusError:
+            pass  # It is there, and refuses the login.
+        else:
+            self._testimony.update_evidence(address, lambda e: e.updated_with_waits(facts, time.time(), is_heard=False))
+
     def _record_refused_connection(self, entry: DatabaseInstance, error: KingbusError) -> None:
         if isinstance(error, ServerConnectionLostError) and error.is_down:
             self._testimony.update_evidence(
@@ -342,7 +355,8 @@ class ServerWatcher:
 
         def change(before: SemiSyncEvidence) -> SemiSyncEvidence:
             after = before.updated_with_poll_result(facts, time.time(), asked_at=self._asked_at, has_notice=has_notice)
-            return before if is_heard and after.seen and not has_notice else after
+            known = before if is_heard and after.seen and not has_notice else after
+            return known.updated_with_waits(facts, time.time(), is_heard=is_heard)
 
         self._testimony.update_evidence(entry.address, change)
 

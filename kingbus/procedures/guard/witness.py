@@ -12,12 +12,14 @@ One that has missed some time holds back only itself, because another guard may 
 
 A shutdown of the source confirms the commits that wait for the relay, and from outside it looks like a crash. So after
 an outage that the relay has not checked, a guard replaces only a source that was lost before and has stayed away.
+Whatever else holds the commits up, the guard sees them wait, and doubts a source that then goes away.
 
 All times are Unix times. A guard can stall between a question and its use of the answer, so an answer vouches only for
 the time before `asked_at`, and is assumed to have come as late as `now`.
 """
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Final
@@ -37,6 +39,11 @@ SOURCE_RAN_IN_OUTAGE_REASON: Final = (
     "the relay was down and has not caught up with the source since, and a shutdown of the source "
     "confirms the commits that wait for the relay"
 )
+SOURCE_LEFT_WAITING_REASON: Final = (
+    "the source went away while its commits waited for the relay, and a shutdown confirms such commits"
+)
+STUCK_SECONDS: Final = 3.0
+"""For how long commits must have waited. An election holds them for less, so the source may die with the leader."""
 _AGEING_SECONDS: Final = GUARD_WARNING_SECONDS / 2
 
 
@@ -45,7 +52,7 @@ class CommitSafety(Enum):
 
     SAFE = auto()
     DOUBTED = auto()
-    """The guard saw semi-sync off, or the announcement. The relay must be told."""
+    """The guard saw semi-sync off, the announcement, or the source go away from waiting commits. The relay is told."""
     UNKNOWN = auto()
     """The guard cannot rule out an exit or a shutdown during the outage. It holds back, but stops no other guard."""
 
@@ -58,6 +65,8 @@ class SemiSyncEvidence:
     known yet. `started` is the source's start time as of `safe_until`. `seen` is the reason to believe that semi-sync
     has been off since, or "". `was_lost` says that the relay lost the source while its commits were safe, and that the
     source has not been seen writable since. `checked_at` is when a leader last knew of no unchecked outage.
+    Since `waits_since`, commits have waited while `wait_mark`, the source's start time and count of acknowledgements,
+    stayed the same. `is_stuck` says that this has lasted, and `has_left` that the source then went away.
     The field names are the keys of a JSON file.
     """
 
@@ -67,6 +76,10 @@ class SemiSyncEvidence:
     seen: str = ""
     was_lost: bool = False
     checked_at: float = 0.0
+    waits_since: float = 0.0
+    wait_mark: Sequence[int] = ()
+    is_stuck: bool = False
+    has_left: bool = False
 
     def updated_with_poll_result(
         self, facts: DatabaseServerFacts, now: float, *, asked_at: float, has_notice: bool
@@ -82,6 +95,22 @@ class SemiSyncEvidence:
         if (holds and is_same_run) or self._was_source_watched_continuously(now):
             return replace(self._extended(asked_at, now), started=facts.started, was_lost=was_lost)
         return replace(self, was_lost=was_lost)
+
+    def updated_with_waits(self, facts: DatabaseServerFacts, now: float, *, is_heard: bool) -> SemiSyncEvidence:
+        """Add what a poll shows of waiting commits. While the relay pulls (`is_heard`), it notices them itself."""
+        state = facts.semi_sync
+        mark = (facts.started, state.acknowledged if state else 0)
+        may_wait = facts.is_writable and not is_heard
+        if may_wait and mark == tuple(self.wait_mark):
+            has_lasted = bool(state and state.waiting) and now - self.waits_since >= STUCK_SECONDS
+            return replace(self, is_stuck=self.is_stuck or has_lasted)
+        has_left = self.has_left or (self.is_stuck and facts.started != self.wait_mark[0])
+        known = replace(self._without_waits(), has_left=has_left)
+        return replace(known, waits_since=now, wait_mark=mark) if may_wait and state and state.waiting else known
+
+    def updated_with_absence(self) -> SemiSyncEvidence:
+        """Add that neither the relay nor this guard reaches it."""
+        return replace(self._without_waits(), has_left=self.has_left or self.is_stuck)
 
     def updated_with_refused_connection(self, now: float, *, asked_at: float) -> SemiSyncEvidence:
         """Add a refused TCP connection. A server that is down confirms no commits, but that closes no earlier gap."""
@@ -114,12 +143,13 @@ class SemiSyncEvidence:
         # A time in the future shows that the clock was set back, and proves nothing.
         has_record = 0 < self.safe_until <= now + GUARD_WARNING_SECONDS
         outage_end = now - (seconds_since_outage or 0)
+        usual = (CommitSafety.DOUBTED, SOURCE_LEFT_WAITING_REASON) if self.has_left else (CommitSafety.SAFE, "")
         if is_checked:
-            return CommitSafety.SAFE, ""
+            return usual
         if has_record and outage_end <= self.safe_until + GUARD_WARNING_SECONDS:
             # A new leader may not have been told that its predecessor checked the outage. One of 0.4.0 reports none.
             if self.was_lost or outage_end < self.checked_at <= now or seconds_since_outage is None:
-                return CommitSafety.SAFE, ""
+                return usual
             return CommitSafety.UNKNOWN, SOURCE_RAN_IN_OUTAGE_REASON
         if has_record and seconds_since_outage is not None:
             return CommitSafety.UNKNOWN, SOURCE_NOT_MONITORED_REASON
@@ -127,11 +157,11 @@ class SemiSyncEvidence:
 
     def reset_as_safe(self, asked_at: float) -> SemiSyncEvidence:
         """Forget what was seen, once the relay's own record covers the time up to `asked_at`."""
-        return replace(self, safe_until=asked_at, seen="")
+        return replace(self, safe_until=asked_at, seen="", has_left=False)
 
     def is_current(self, now: float) -> bool:
-        """Tell whether the record alone rules the emergency exit out, up to `now`."""
-        return not self.seen and self._was_source_watched_continuously(now)
+        """Tell whether the record alone rules the emergency exit and a confirming shutdown out, up to `now`."""
+        return not (self.seen or self.is_stuck or self.has_left) and self._was_source_watched_continuously(now)
 
     def count_unwatched_seconds(self, now: float) -> int:
         """Return the age of the record, or 0 if there is none."""
@@ -146,7 +176,10 @@ class SemiSyncEvidence:
         long. The guard must then save this record to disk, because a later failover might lose commits.
         """
         has_gap = bool(self.safe_until) and not self._was_source_watched_continuously(now)
-        return bool(self.seen) or has_gap
+        return bool(self.seen) or self.is_stuck or self.has_left or has_gap
+
+    def _without_waits(self) -> SemiSyncEvidence:
+        return replace(self, waits_since=0.0, wait_mark=(), is_stuck=False)
 
     def _extended(self, asked_at: float, now: float) -> SemiSyncEvidence:
         # Another thread may have had a later answer. A time after `now` shows that the clock was set back.

@@ -4,11 +4,13 @@ import os
 import re
 import shlex
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
 import pytest
 
+from kingbus.procedures.guard.witness import SOURCE_LEFT_WAITING_REASON, STUCK_SECONDS
 from tests.support import processes
 from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9
@@ -94,6 +96,26 @@ def test_a_source_that_died_in_an_outage_is_neither_replaced_nor_rewound_by_a_gu
         site.source.set_extra(["read_only=ON"])
         site.source.start()
         wait_for(lambda: "the relay has no record that" in site.said(), what="the kept commit", explain=site.said)
+
+
+@pytest.mark.parametrize("name", [MYSQL_9, pytest.param(MARIADB, marks=pytest.mark.thorough)])
+def test_a_source_that_is_shut_down_while_commits_wait_is_not_replaced(world: World, name: str) -> None:
+    with ExitStack() as stack:
+        site = Guarded(world, name, stack)
+        assert site.node.command("source", "stop").returncode == 0
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(site.pair.write, site.source)
+            waiting = "SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_%_wait_sessions'"
+            wait_for(lambda: int(site.source.execute(waiting)[0][1]), what="a waiting commit")
+            time.sleep(2 * STUCK_SECONDS)
+            site.source.stop()
+        wait_for(lambda: SOURCE_LEFT_WAITING_REASON in site.node.receiver_status()["known_loss"], what="the record")
+        assert not site.pair.write(site.candidate)
+
+        site.source.set_extra(["read_only=ON"])
+        site.source.start()
+        assert site.node.command("source", "start").returncode == 0
+        wait_for(lambda: site.readiness()["candidate"], what="the end of the doubt", explain=site.said)
 
 
 def test_a_guard_that_was_stalled_in_an_outage_leaves_the_failover_to_one_that_watched(world: World) -> None:

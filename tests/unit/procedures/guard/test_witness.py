@@ -2,7 +2,10 @@
 
 from dataclasses import replace
 
+import pytest
+
 from kingbus.binlog.gtid import GtidSet
+from kingbus.errors import KingbusError
 from kingbus.procedures.guard import testimony_file, witness
 from kingbus.procedures.guard.backlog import CatchUpTimeEstimator, ReceiverStallDetector
 from kingbus.procedures.guard.witness import SEMI_SYNC_SEEN_OFF_REASON, SOURCE_NOT_MONITORED_REASON
@@ -106,6 +109,36 @@ def test_a_slow_answer_does_not_shorten_the_record_but_a_clock_that_was_set_back
 
 def test_a_login_is_urgent_only_while_it_can_still_prevent_a_gap():
     assert [KNOWN.is_about_to_lapse(now) for now in (101, 102, 104)] == [False, True, False]
+
+
+def waiting(acknowledged: int = 0) -> DatabaseServerFacts:
+    return replace(PROTECTED, semi_sync=replace(PROTECTED.semi_sync, waiting=1, acknowledged=acknowledged))
+
+
+@pytest.mark.parametrize(
+    ("second", "seconds", "is_heard", "is_doubted"),
+    [
+        (waiting(), 3, False, True),
+        (waiting(), 2, False, False),  # The source dies in an election.
+        (waiting(1), 3, False, False),
+        (waiting(), 3, True, False),
+        (replace(waiting(), guards=frozenset({"read_only"})), 3, False, False),
+    ],
+)
+def test_a_source_is_doubted_if_it_leaves_commits_that_have_waited_for_long(second, seconds, is_heard, is_doubted):
+    known = KNOWN.updated_with_waits(waiting(), 100, is_heard=False)
+    known = known.updated_with_waits(second, 100 + seconds, is_heard=is_heard)
+    assert (known.assess(104, 5000)[1], known.is_current(101)) == ("", not is_doubted)
+    restarted = known.updated_with_waits(replace(PROTECTED, started=104), 104, is_heard=False)
+    for after in (known.updated_with_absence(), restarted):
+        assert after.assess(104, 5000)[1] == (witness.SOURCE_LEFT_WAITING_REASON if is_doubted else "")
+
+
+def test_a_guard_that_cannot_keep_its_record_does_not_start(tmp_path):
+    (tmp_path / "guard-doubt.json").mkdir()
+    for directory in (tmp_path, tmp_path / "missing"):
+        with pytest.raises(KingbusError, match="cannot keep its record"):
+            testimony_file.SemiSyncEvidenceFile(directory, "")
 
 
 def test_guard_remembers_that_semi_sync_was_off_until_the_relay_has_recorded_it(tmp_path):
