@@ -261,6 +261,7 @@ def failover(
         }
         given = [word for name, value in values.items() if value for word in (name, str(value))]
         given += ["--accept-settings"] if accept_settings else []
+        options = options and replace(options, accepts_other_settings=accept_settings)
         options = _look_before_switch(member, request, options, accepts_settings=accept_settings)
         if options is not None:
             reply = _run_promotion(member, options, given, as_json=as_json)

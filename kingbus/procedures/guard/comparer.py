@@ -18,9 +18,11 @@ from kingbus.procedures.app_accounts.survey import find_certain_gaps
 from kingbus.procedures.guard.reviewer import Reviewer
 from kingbus.procedures.review.runner import Review
 from kingbus.servers.behaviour.differences import describe_differences, describe_remedy, find_differences
+from kingbus.servers.behaviour.handover import describe_obstacles, plan_handover
 from kingbus.servers.behaviour.reading import read_behaviour
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.server import AdminServerConnection, OperatorAccount
+from kingbus.source.choice.fitness import PromotionAssessment
 from kingbus.source.choice.likeness import CandidateComparison
 
 TURN_SECONDS: Final = 1.0
@@ -43,6 +45,8 @@ class ServerState(NamedTuple):
 @dataclass(slots=True)
 class _Record:
     likeness: CandidateComparison | None = None
+    obstacle: tuple[str, str] | None = None
+    """Why a promotion could not give the candidate the source's values, and the remedy."""
     states: object = None
     due_at: float = -math.inf
     retry_seconds: float = _RETRY_SECONDS
@@ -61,6 +65,15 @@ class Comparer:
         record = self._records.get(candidate)
         found = record.likeness if record else None
         return found if found and found.source == source else None
+
+    def apply_to(self, found: PromotionAssessment, source: str) -> PromotionAssessment:
+        """Add to a candidate's assessment how it differs from the source."""
+        if (likeness := self.get(source, found.address)) is None:
+            return found
+        found = replace(found, differences=likeness.differences)
+        if found.is_promotable and (obstacle := self._records[found.address].obstacle):
+            return replace(found, verdict="unfit", reason=obstacle[0], hint=obstacle[1])
+        return found
 
     def compare_due(self, source: str, servers: Mapping[str, ServerState], review_revision: int) -> None:
         """Compare one candidate, if any is due. `servers` are the source and the candidates that answer."""
@@ -84,7 +97,6 @@ class Comparer:
             servers[source].identity,
             key=(servers[source].digest, self._reading, revision),
             reachable=servers.keys(),
-            differs=any((found := self.get(source, each)) and found.settings for each in self._records),
             account_gaps=before.account_gaps if before else "",
         )
         return self._reviewer.last
@@ -96,7 +108,7 @@ class Comparer:
                 closing(self._account.create_server_connection(source)) as primary,
                 closing(self._account.create_server_connection(address)) as candidate,
             ):
-                record.likeness = self._compare_settings(primary, candidate, review)
+                record.likeness = self._compare_settings(record, primary, candidate, review)
                 if address == review.holder_of_accounts:
                     record.likeness = replace(record.likeness, account_gaps="")
                 else:
@@ -110,12 +122,14 @@ class Comparer:
         record.due_at = time.monotonic() + max(pause, (time.thread_time() - began) / _CPU_SHARE_MAX)
 
     def _compare_settings(
-        self, primary: AdminServerConnection, candidate: AdminServerConnection, review: Review
+        self, record: _Record, primary: AdminServerConnection, candidate: AdminServerConnection, review: Review
     ) -> CandidateComparison:
-        wanted = read_behaviour(primary)
+        wanted, present = read_behaviour(primary), read_behaviour(candidate)
         self._reading = wanted.encode()
-        found = find_differences(wanted, read_behaviour(candidate))
-        found = [each for each in found if each.name not in review.changed_settings]
+        found = [each for each in find_differences(wanted, present) if each.name not in review.changed_settings]
+        blocked = [e for e in plan_handover(wanted, present) if not (e.statement or e.name in review.changed_settings)]
+        reason = describe_obstacles(primary.address, candidate.address, blocked)
+        record.obstacle = (reason, describe_remedy(candidate.address, blocked)) if blocked else None
         before = self.get(primary.address, candidate.address)
         return CandidateComparison(
             source=primary.address,

@@ -21,7 +21,8 @@ class Reviewer:
     def __init__(self, review: SourceReview, report: Callable[[str], None]) -> None:
         self.last: Review | None = None
         self._review, self._report = review, report
-        self._seen: FormerSource | None = None
+        self.seen: FormerSource | None = None
+        """The settings that the applications had last. Any thread may read it."""
         self._key: object = None
         self._identity = ""
         self._due_at = math.inf
@@ -30,23 +31,23 @@ class Reviewer:
     @property
     def former_address(self) -> str:
         """The server whose settings the applications had last, or ""."""
-        return self._seen.behaviour.address if self._seen else ""
+        return self.seen.behaviour.address if self.seen else ""
 
     def review_if_due(
-        self, source: str, identity: str, *, key: object, reachable: Collection[str], differs: bool, account_gaps: str
+        self, source: str, identity: str, *, key: object, reachable: Collection[str], account_gaps: str
     ) -> None:
         """Review the source if `key` has changed, or something is open.
 
-        `differs` says that a candidate has other settings. `account_gaps` is what `source` lacked as a candidate.
+        `account_gaps` is what `source` lacked as a candidate.
         """
-        key = source, identity, key, frozenset(reachable), differs
+        key = source, identity, key, frozenset(reachable)
         if identity != self._identity:
             self._identity, self.last = identity, None
-            self._seen = self._seen and replace(self._seen, account_gaps=account_gaps)
+            self.seen = self.seen and replace(self.seen, account_gaps=account_gaps)
         if key == self._key and time.monotonic() < self._due_at:
             return
         self._key = key
-        review = replace(self._review, former=self._seen, reachable=reachable, keeps_reading=differs)
+        review = replace(self._review, former=self.seen, reachable=reachable)
         try:
             found = review.run(source, identity)
         except KingbusError, ArithmeticError, AttributeError, LookupError, TypeError, ValueError:
@@ -58,6 +59,6 @@ class Reviewer:
             self._report(f"note: {each['text']}")
         # Members of 0.8.0 keep nothing, so the last right values then stay here.
         if found.is_stored or not found.leftovers:
-            self._seen = FormerSource(identity=identity, behaviour=found.behaviour)
+            self.seen = FormerSource(identity=identity, behaviour=found.behaviour)
         self.last, self._retry_seconds = found, 1.0
         self._due_at = time.monotonic() + _OPEN_SECONDS if found.leftovers else math.inf

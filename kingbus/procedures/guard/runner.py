@@ -142,7 +142,8 @@ class Guard:
         self._setbacks = Setbacks()
         self._failures = FailureReporter(self._member, self._channel)
         review = SourceReview(member=self._member, channel=self._channel, account=self._account)
-        self._comparer = Comparer(self._account, Reviewer(review, report))
+        self._reviewer = Reviewer(review, report)
+        self._comparer = Comparer(self._account, self._reviewer)
         self._other_promoter = OtherPromoter(self._account, report)
         self._early_login: takeover.EarlyLogin | None = None
         self._said: dict[str, str] = {}
@@ -398,18 +399,21 @@ class Guard:
         source = view["source"]
         for watcher in self._watchers.values():
             watcher.is_relay_away = False
+        is_missed = view["reach"] in {"lost", "unknown"}
+        if is_missed and source in self._watchers and self._testimony.evidence_for_source(source).is_stuck:
+            self._watchers[source].look_for_stuck_source()
         # A leader of 0.5.0 does not say whether it has checked the source, but soon does so when it pulls.
         if (is_checked := view.get("is_checked_since_outage")) is None:
             is_checked = view["reach"] == "heard"
         if is_checked:
             self._testimony.update_evidence(source, lambda each: each.updated_with_checked_view(asked_at=asked_at))
-        safety, doubt = self._testimony.evidence_for_source(source).assess(
-            time.time(), view.get("seconds_since_outage"), is_checked=is_checked
-        )
+        known = self._testimony.evidence_for_source(source)
+        safety, doubt = known.assess(time.time(), view.get("seconds_since_outage"), is_checked=is_checked)
         if safety is CommitSafety.UNKNOWN:
             return unknown_safety_obstacle(self._explain_unknown_safety(view, doubt))
         # Assume that semi-sync is required if the cluster's leader does not say, as is the case with kingbus 0.3.0.
-        if doubt and view.get("semi_sync", True):
+        # Commits also wait for a receiver that is stopped.
+        if doubt and (view.get("semi_sync", True) or known.has_left):
             self._report_possibly_lost_commits(view, doubt)
             return unsafe_commits_obstacle(doubt)
         if safety is CommitSafety.SAFE:
@@ -622,17 +626,11 @@ class Guard:
         found += [replace(each, may_promote=False) if named else each for each in entries.values()]
         judged = [self._watchers[each.address].sight.judge_as_candidate(each) for each in found]
         unknown = {row["address"]: row.get("unknown_to_proxies", 0) for row in view.get("instances", ())}
-        return [
-            replace(
-                each,
-                unknown_to_proxies=unknown.get(each.address, 0),
-                trouble=self._find_trouble(each, view),
-                differences=likeness.differences
-                if (likeness := self._comparer.get(view["source"], each.address))
-                else (),
-            )
+        judged = [
+            replace(each, unknown_to_proxies=unknown.get(each.address, 0), trouble=self._find_trouble(each, view))
             for each in judged
         ]
+        return [self._comparer.apply_to(each, view["source"]) for each in judged]
 
     def _find_trouble(self, found: PromotionAssessment, view: GuardViewData) -> str:
         sight = self._watchers[found.address].sight
@@ -753,6 +751,7 @@ class Guard:
             options,
             stall_limit=partial(self._stall_limit, address, view),
             before_switch=partial(self._require_safe_commits, view["source"], address),
+            former_source=self._reviewer.seen,
         )
         findings = self._collect_findings(address, view)
         promotion = Promotion(self._member, options, self._report, findings)

@@ -28,6 +28,7 @@ from kingbus.procedures.guard.rule import (
 )
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.placement.move import repoint
+from kingbus.procedures.promotion.settings import restore_lent_settings
 from kingbus.procedures.rejoin.errors import PossiblyConfirmedCommitsError, ReseedRequiredError
 from kingbus.procedures.rejoin.runner import FormerSourceRejoiner, RejoinOptions, fence
 from kingbus.procedures.shared import events, package_upgrade, statements
@@ -299,6 +300,9 @@ class GuardStepExecutor:
             semi_sync.enable_safe_semi_sync(server)
             self.report(f"the source {entry.address} has restarted; semi-sync is on again")
         elif do is GuardAction.OPEN and status["status"] == "running":
+            spared = {self.options.account.user, status["mysql_user"]}
+            if names := restore_lent_settings(self.member, self.options.channel, server, facts.uuid, spared):
+                self.report(f"gave {entry.address} its {', '.join(names)} again; add that to its my.cnf")
             server.execute_statements(statements.make_writable_statements(facts))
             self.report(f"{entry.address} has restarted with all commits, and is writable again")
             for note in events.resume_after_restart(server, facts, _find_saved_events(view, record)):

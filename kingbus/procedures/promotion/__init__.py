@@ -5,7 +5,8 @@ login.
 refuses unsafe promotions, `steps` chooses the next step, and `notes` lists the remaining manual work. `candidate` reads
 the replica's facts, or hands them on to the next step. `rotation` closes a large binlog file at the candidate.
 `scheduled_events` moves the events. `progress`, `watchdog` and `half_promoted` bound the waits. `column_check` reads
-the tables' definitions before a switchover, and `columns` compares them.
+the tables' definitions before a switchover, and `columns` compares them. `settings` gives the candidate the
+primary's settings.
 
 `call_off` calls off an unfinished promotion, and `failure` one that has failed in this process. `relay_only` implements
 `--wait`, which switches only the relay and changes no database server.

@@ -43,6 +43,7 @@ from kingbus.procedures.promotion.progress import (
     WritePause,
 )
 from kingbus.procedures.promotion.rotation import rotate_large_binlog
+from kingbus.procedures.promotion.settings import SettingsHandover
 from kingbus.procedures.promotion.steps import PromotionStep
 from kingbus.procedures.promotion.watchdog import (
     OverdueError,
@@ -143,8 +144,9 @@ class PromotionOptions:
     before_switch: Callable[[], None] = lambda: None
     """Runs just before the relay is told to switch. It may raise ConcurrentPromotionError to suspend the promotion."""
     accepts_unknown_safety: bool = True
+    accepts_other_settings: bool = False
     former_source: FormerSource | None = None
-    """What was read of the source just before, to compare the promoted server with."""
+    """What was last read of the source, for the promoted server to get and to be compared with."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -213,6 +215,7 @@ class Promotion:
             report,
             is_accepted=options.failover_request.accept_unproven_history,
         )
+        self._settings = SettingsHandover(self._new, options.account, report, accepts=options.accepts_other_settings)
         self._held_up_at: float | None = None
         self._relay_lost_at: float | None = None
         self._stall, self._pause, self._rate = StallClock(options.clock), WritePause(), ApplyRate()
@@ -321,6 +324,9 @@ class Promotion:
             is_switchover = self._is_switchover(observed.relay, observed.old) and not observed.abandons
             if is_switchover and (why := self._columns.hold_back(observed, step.kind)):
                 return why
+            if not is_candidate_already_promoted(observed):
+                former, channel = self._options.former_source, self._options.failover_request.channel
+                self._settings.prepare(self._member, channel, observed, former.behaviour if former else None)
             if self._record is None and self._record_promotion_start(observed).is_cut_off != observed.is_cut_off:
                 observed = self._observed = replace(observed, is_cut_off=not observed.is_cut_off)
                 step = steps.next_promotion_step(observed)
@@ -692,6 +698,7 @@ class Promotion:
                 self._session_due_at = time.monotonic() + _SESSION_START_SECONDS_MAX
             case _:
                 self._mark_promotion_irreversible()
+                self.notes += self._settings.give(observed.relay.user)
                 self._execute_on_candidate(statements.make_writable_statements(new), f"{to} is writable")
                 self._is_open = True
                 # Warn that a restart would make the new source read-only, but only in a manual promotion. A running
@@ -897,6 +904,7 @@ class Promotion:
 
     def _finish_promotion(self, observed: PromotionObservations) -> None:
         assert self._record is not None, "it begins before the first step"
+        self.notes += self._settings.give(observed.relay.user)  # The candidate may never have been read-only.
         schedule = self._record.event_scheduler_state
         failures = []
         if schedule is not None and schedule.events:
@@ -923,13 +931,14 @@ class Promotion:
         options, schedule = self._options, self._record.event_scheduler_state
         try:
             idle = scheduled_events.list_events_meant_to_run(self._new, observed.new, schedule) if checks_events else []
-            if options.by_guard and not idle:
+            if options.by_guard and not (idle or self._settings.lent):
                 return
             review = SourceReview(
                 member=self._member,
                 channel=options.failover_request.channel,
                 account=options.account,
-                former=options.former_source,
+                former=None if options.by_guard else options.former_source,
+                lent=self._settings.lent,
                 idle_events=idle,
                 reachable=[observed.old.address] if observed.old.state is not None else [],
             ).run(self._to, observed.new.uuid)

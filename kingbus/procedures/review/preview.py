@@ -20,6 +20,7 @@ from kingbus.procedures.shared import events
 from kingbus.procedures.shared.old_source import LOGIN_TIMEOUT_SECONDS
 from kingbus.servers.behaviour.differences import describe_differences, find_differences, hide_secrets
 from kingbus.servers.behaviour.reading import Behaviour, read_behaviour
+from kingbus.servers.behaviour.table import HANDED_OVER
 from kingbus.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.texts import format_proxy_advice
 
@@ -89,7 +90,9 @@ class Preview:
     ) -> Iterator[str]:
         is_stored_right = stored is not None and status.get("changed_settings")
         baseline = stored if is_stored_right or self.former is None else self.former.behaviour
-        if baseline and (found := find_differences(hide_secrets(baseline), hide_secrets(read_behaviour(new)))):
+        found = find_differences(hide_secrets(baseline), hide_secrets(read_behaviour(new))) if baseline else []
+        handed = {each.name for each in HANDED_OVER}
+        if baseline and (found := [each for each in found if each.name not in handed]):
             yield describe_differences(baseline.address, new.address, found)
 
     def _compare_accounts(self, old: AdminServerConnection, new: AdminServerConnection) -> Iterator[str]:

@@ -1,8 +1,8 @@
 """Examines the source for what a promotion has left undone, and stores the result. No server is changed."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, cast
 
 from kingbus.admin.api.client import AdminApiError
@@ -20,6 +20,7 @@ from kingbus.procedures.review.settings import (
 from kingbus.procedures.shared import events
 from kingbus.procedures.shared.next_source import HTTP_STATUS_CONFLICT
 from kingbus.servers.behaviour.differences import hide_secrets
+from kingbus.servers.behaviour.handover import list_lapsed, update_values
 from kingbus.servers.behaviour.reading import Behaviour, read_behaviour
 from kingbus.servers.read_facts import look
 from kingbus.servers.server import AdminServerConnection, OperatorAccount
@@ -70,8 +71,8 @@ class SourceReview:
     """The events that a promotion has just left off."""
     reachable: Collection[str] | None = None
     """The only former sources at which to log in, or None for any."""
-    keeps_reading: bool = False
-    """Whether to store the settings although nothing is amiss, for a failover that may come."""
+    lent: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """What a promotion has just set until the source restarts; see `Behaviour.lent`."""
 
     def run(self, source: str, identity: str = "") -> Review:
         """Examine the server at `source`. Raises KingbusError, also if it is not the source."""
@@ -85,7 +86,7 @@ class SourceReview:
             return self._review(server, identity)
 
     def _review(self, server: AdminServerConnection, identity: str) -> Review:
-        record = self._fetch_record(server.address, identity)
+        record = fetch_review_record(self.member, self.channel, server.address, identity)
         if record["source"] != server.address or not record["source_identity"]:
             raise KingbusError(f"the relay does not pull from {server.address} yet", hint="kingbus source status")
         present, baseline = read_behaviour(server), choose_baseline(record, self.former)
@@ -99,7 +100,8 @@ class SourceReview:
             )
         found = (settings, self._check_accounts(record, server), self._check_events(record, server))
         leftovers = [each for each in found if each]
-        reading = hide_secrets(baseline).encode() if settings and baseline else self._choose_reading(record, present)
+        right = update_values(baseline, present, kept=settings["names"]) if settings and baseline else None
+        reading = self._choose_reading(record, present, right)
         stored = [each for each in record["leftovers"] if each["kind"] != COMMITS]
         is_same = (leftovers, reading, unread) == (stored, record["reading"], record["unread"])
         is_outdated = not is_same or (record["revision"] and record["identity"] != record["source_identity"])
@@ -112,35 +114,21 @@ class SourceReview:
             )
         return Review(behaviour=present, leftovers=leftovers, unread=unread, is_stored=record["can_store"])
 
-    def _choose_reading(self, record: ReviewData, present: Behaviour) -> str:
-        """Return what to store of a source whose settings are right. Only guards keep a reading up to date."""
-        if not (record["is_guarded"] and (self.keeps_reading or record["revision"])):
-            return ""
-        is_current = record["identity"] == record["source_identity"] and not find_leftover(record, SETTINGS)
-        if is_current and record["reading"] and self.former and self.former.behaviour == present:
+    def _choose_reading(self, record: ReviewData, present: Behaviour, right: Behaviour | None) -> str:
+        """Return what to store for the next promotion. `right` has the values that the source has wrong, if any."""
+        if not (right or record["is_guarded"]):
+            return ""  # Only guards keep a reading up to date.
+        stored = Behaviour.decode(record["reading"]) if record["identity"] == record["source_identity"] else None
+        if stored and list_lapsed(stored, present) and present.variables["read_only"] != "OFF":
+            return record["reading"]  # A guard gives the values again before it makes the source writable.
+        reading = hide_secrets(present)
+        lent = {**(stored.lent if stored else {}), **self.lent}
+        lent = {name: values for name, values in lent.items() if reading.variables.get(name) == values[1]}
+        is_unchanged = self.former is not None and self.former.behaviour == present
+        if stored and is_unchanged and stored.variables == reading.variables and not find_leftover(record, SETTINGS):
             # Guards with other privileges see other things, and must not overwrite each other for ever.
-            return record["reading"]
-        return hide_secrets(present).encode()
-
-    def _fetch_record(self, source: str, identity: str) -> ReviewData:
-        try:
-            return self.member.api.post_binlog_syncer_review(channel=self.channel, seconds=_SECONDS_MAX)
-        except AdminApiError as error:
-            if error.code not in {NO_SUCH_OPERATION, NO_SUCH_ROUTE} or not identity:
-                raise
-        # Members of 0.8.0 keep no record, but the comparison is still of use.
-        return {
-            "source": source,
-            "source_identity": identity,
-            "is_guarded": False,
-            "can_store": False,
-            "revision": 0,
-            "identity": "",
-            "reading": "",
-            "unread": "",
-            "unread_identity": "",
-            "leftovers": [],
-        }
+            reading = stored
+        return replace(hide_secrets(right) if right else reading, lent=lent).encode()
 
     def _may_log_in(self, address: str) -> bool:
         return bool(address) and (self.reachable is None or address in self.reachable)
@@ -209,6 +197,27 @@ class SourceReview:
             "names": list(map(str, idle[:_NAMES_MAX])),
             "is_former_erased": False,
         }
+
+
+def fetch_review_record(member: ClusterConnection, channel: str, source: str, identity: str) -> ReviewData:
+    """Ask for the record. Members of 0.8.0 keep none, so an empty one is made for a source with an `identity`."""
+    try:
+        return member.api.post_binlog_syncer_review(channel=channel, seconds=_SECONDS_MAX)
+    except AdminApiError as error:
+        if error.code not in {NO_SUCH_OPERATION, NO_SUCH_ROUTE} or not identity:
+            raise
+    return {
+        "source": source,
+        "source_identity": identity,
+        "is_guarded": False,
+        "can_store": False,
+        "revision": 0,
+        "identity": "",
+        "reading": "",
+        "unread": "",
+        "unread_identity": "",
+        "leftovers": [],
+    }
 
 
 def compare_with_former_source(

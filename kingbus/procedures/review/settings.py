@@ -4,6 +4,7 @@ from dataclasses import dataclass, replace
 
 from kingbus.api_types import LeftoverData, ReviewData
 from kingbus.servers.behaviour.differences import describe_remedy, find_differences, hide_secrets
+from kingbus.servers.behaviour.handover import update_values
 from kingbus.servers.behaviour.reading import Behaviour
 from kingbus.state.leftovers import SETTINGS
 
@@ -41,6 +42,25 @@ def choose_baseline(record: ReviewData, former: FormerSource | None) -> Behaviou
     if former is not None and former.identity != record["source_identity"]:
         return former.behaviour
     return stored if record["is_guarded"] and record["identity"] != record["source_identity"] else None
+
+
+def choose_handed_values(record: ReviewData, seen: Behaviour | None, *, is_fresh: bool) -> Behaviour | None:
+    """Return the settings that the source's successor gets, or None if none are known.
+
+    `seen` is the caller's own reading. Unless it `is_fresh`, another guard may have stored a later one.
+    """
+    wrong = find_leftover(record, SETTINGS)
+    stored = Behaviour.decode(record["reading"]) if wrong or record["is_guarded"] else None
+    if stored is None:
+        return seen
+    stored = hide_secrets(stored)  # Whoever may store a reading must not have statements run by it.
+    if seen is None:
+        return stored
+    if is_fresh:
+        return update_values(stored, seen, kept=wrong["names"]) if wrong else seen
+    if hide_secrets(seen).variables["init_connect"] != stored.variables["init_connect"]:
+        return stored
+    return replace(stored, variables={**stored.variables, "init_connect": seen.variables["init_connect"]})
 
 
 def compare_with_baseline(record: ReviewData, baseline: Behaviour, present: Behaviour) -> LeftoverData | None:

@@ -388,6 +388,12 @@ def kill_committing_sessions(server: AdminServerConnection) -> None:
                 raise
 
 
+def kill_sessions_of_applications(server: AdminServerConnection, spared_users: set[str]) -> int:
+    """End the sessions of all other users, as far as the account may, and count them."""
+    rows = [row for row in _list_client_sessions(server) if row["User"] not in {*spared_users, "unauthenticated user"}]
+    return len(_kill_sessions(server, [int(row["Id"]) for row in rows]))
+
+
 def _may_session_be_writing(row: RowByColumnName) -> bool:
     if row["Command"] == "Sleep" or row["User"] == "unauthenticated user":
         return False

@@ -2,5 +2,6 @@
 
 `table` lists the global variables that change stored data or who may log in. `reading` reads them, with the time zone,
 TLS and the authentication plugins. `authorities` names those behind a server's certificate.
-`differences` compares two readings, and words the warning and its remedy.
+`differences` compares two readings, and words the warning and its remedy. `handover` chooses the values that a
+promotion gives to the candidate.
 """

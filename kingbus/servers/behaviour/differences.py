@@ -16,7 +16,7 @@ from kingbus.servers.dialect import ReplicationSqlDialect, quoted
 from kingbus.texts import escape_and_truncate, escape_to_one_line
 
 _SHOWN_VALUE_CHARS_MAX: Final = 200
-_HIDDEN_PREFIX: Final = "hidden:"
+HIDDEN_PREFIX: Final = "hidden:"
 _OBSOLETE_TLS_VERSIONS: Final = frozenset(("TLSv1", "TLSv1.0", "TLSv1.1"))
 _NATIVE_PLUGIN: Final = "mysql_native_password"
 _MODES_BEFORE_MYSQL_8: Final = frozenset(
@@ -41,6 +41,8 @@ class Difference:
     name: str
     text: str
     statement: str = field(default="", repr=False)
+    value: str = field(default="", repr=False)
+    """What `statement` assigns to a variable."""
     is_secret: bool = False
     """Whether `statement` must not be shown."""
     options: Mapping[str, str] = field(default_factory=dict)
@@ -55,17 +57,17 @@ class Difference:
 
 def find_differences(primary: Behaviour, candidate: Behaviour) -> list[Difference]:
     """List the differences, in the order in which their statements must run."""
-    variables = filter(None, (_compare_setting(each, primary, candidate) for each in SETTINGS))
+    variables = filter(None, (compare_setting(each, primary, candidate) for each in SETTINGS))
     return [*_compare_facilities(primary, candidate), *_compare_plugins(primary, candidate), *variables]
 
 
 def hide_secrets(server: Behaviour) -> Behaviour:
     """Replace an `init_connect` that may contain a secret by a checksum, which is too short to reveal it."""
     statements = _split_statements(server.variables.get("init_connect", ""))
-    if all(map(_SETS_SYSTEM_VARIABLES.fullmatch, statements)) or statements[0].startswith(_HIDDEN_PREFIX):
+    if all(map(_SETS_SYSTEM_VARIABLES.fullmatch, statements)) or statements[0].startswith(HIDDEN_PREFIX):
         return server
     checksum = hashlib.sha256(";".join(statements).encode()).hexdigest()[:4]
-    return replace(server, variables={**server.variables, "init_connect": _HIDDEN_PREFIX + checksum})
+    return replace(server, variables={**server.variables, "init_connect": HIDDEN_PREFIX + checksum})
 
 
 def describe_differences(primary: str, candidate: str, found: Sequence[Difference]) -> str:
@@ -131,7 +133,7 @@ def _compare_plugins(primary: Behaviour, candidate: Behaviour) -> Iterator[Diffe
             yield replace(found, options={"plugin_load_add": _option_value(library)}, suits_empty_server=False)
 
 
-def _compare_setting(setting: Setting, primary: Behaviour, candidate: Behaviour) -> Difference | None:
+def compare_setting(setting: Setting, primary: Behaviour, candidate: Behaviour) -> Difference | None:
     wanted, present = _look_up(setting, primary), _look_up(setting, candidate)
     if wanted is None or present is None:
         return None
@@ -152,7 +154,7 @@ def _compare_setting(setting: Setting, primary: Behaviour, candidate: Behaviour)
             return None  # It has no effect.
     if _is_as_good(setting.rule, wanted, present):
         return None
-    found = _build(setting, candidate, wanted, _contrast(setting.name, wanted, present))
+    found = build_difference(setting, candidate, wanted, _contrast(setting.name, wanted, present))
     if obstacle := _find_obstacle(setting, wanted, candidate):
         # An empty server before MySQL 8 can still change how it stores table names.
         is_open = setting.name == "lower_case_table_names" and not candidate.dialect.supports_set_persist
@@ -207,7 +209,7 @@ def _compare_time_zone(setting: Setting, primary: Behaviour, candidate: Behaviou
     zone, address = primary.variables["time_zone"], candidate.address
     if zone == SYSTEM_ZONE and primary.offsets != candidate.system_offsets:
         if len(set(primary.offsets)) == 1:
-            return _build(setting, candidate, _format_offset(primary.offsets[0]), text)
+            return build_difference(setting, candidate, format_offset(primary.offsets[0]), text)
         owner = "former primary" if primary.successor else "primary"
         by_hand = f"give the machine of {address} the time zone of the {owner}'s machine, and restart the server"
         if candidate.variables["time_zone"] != SYSTEM_ZONE:
@@ -217,7 +219,7 @@ def _compare_time_zone(setting: Setting, primary: Behaviour, candidate: Behaviou
         by_hand = f"{_load_zones(primary)}, and restart the server whose rules were outdated"
         return Difference(name=setting.name, text=text, by_hand=by_hand)
     is_named = zone != SYSTEM_ZONE and not zone.startswith(("+", "-"))
-    found = _build(setting, candidate, zone, text)
+    found = build_difference(setting, candidate, zone, text)
     return replace(found, suits_empty_server=not is_named)
 
 
@@ -227,10 +229,10 @@ def _describe_zone(server: Behaviour) -> str:
 
 
 def _format_offsets(offsets: Offsets) -> str:
-    return " and ".join(map(_format_offset, sorted(set(offsets)))) or "unknown"
+    return " and ".join(map(format_offset, sorted(set(offsets)))) or "unknown"
 
 
-def _format_offset(minutes: int) -> str:
+def format_offset(minutes: int) -> str:
     return f"{'-' if minutes < 0 else '+'}{abs(minutes) // 60:02}:{abs(minutes) % 60:02}"
 
 
@@ -240,7 +242,9 @@ def _compare_tls_versions(setting: Setting, primary: Behaviour, candidate: Behav
         wanted -= _OBSOLETE_TLS_VERSIONS  # Later releases drop them.
     if not (primary.has_tls and candidate.has_tls and (lacked := wanted - present)):
         return None
-    return _build(setting, candidate, ",".join(sorted(wanted | present)), f"it refuses {', '.join(sorted(lacked))}")
+    return build_difference(
+        setting, candidate, ",".join(sorted(wanted | present)), f"it refuses {', '.join(sorted(lacked))}"
+    )
 
 
 def _compare_init_connect(setting: Setting, primary: Behaviour, candidate: Behaviour) -> Difference | None:
@@ -248,7 +252,7 @@ def _compare_init_connect(setting: Setting, primary: Behaviour, candidate: Behav
     statements = _split_statements(wanted)
     if statements == _split_statements(present):
         return None
-    found = _build(setting, candidate, wanted, "init_connect runs other statements")
+    found = build_difference(setting, candidate, wanted, "init_connect runs other statements")
     if all(map(_SETS_SYSTEM_VARIABLES.fullmatch, statements)):
         return found
     by_hand = f"give {candidate.address} the value of `SELECT @@GLOBAL.init_connect` at {primary.address}"
@@ -274,20 +278,24 @@ def _show(value: str) -> str:
     return escape_and_truncate(value, _SHOWN_VALUE_CHARS_MAX) or "empty"
 
 
-def _build(setting: Setting, candidate: Behaviour, value: str, text: str) -> Difference:
+def build_difference(setting: Setting, candidate: Behaviour, value: str, text: str) -> Difference:
     dialect, is_dynamic = candidate.dialect, setting.is_dynamic(candidate.dialect)
     name = setting.name if setting.name in candidate.variables else setting.former_name
-    literal = "NULL" if name == "enforce_storage_engine" and not value else _sql_value(value)
     lasts = is_dynamic and dialect.supports_set_persist and setting.can_persist
     option = "default_time_zone" if setting.name == "time_zone" else setting.name
     return Difference(
         name=setting.name,
         text=text,
-        statement=f"SET {'PERSIST' if lasts else 'GLOBAL'} {name} = {literal}" if is_dynamic else "",
+        statement=format_assignment("PERSIST" if lasts else "GLOBAL", name, value) if is_dynamic else "",
+        value=value,
         options={option: _option_value(value)} if setting.has_option else {},
         lasts=lasts,
         suits_empty_server=not setting.may_prevent_start,
     )
+
+
+def format_assignment(scope: str, name: str, value: str) -> str:
+    return f"SET {scope} {name} = {'NULL' if name == 'enforce_storage_engine' and not value else _sql_value(value)}"
 
 
 def _sql_value(value: str) -> str:

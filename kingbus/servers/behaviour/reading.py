@@ -1,9 +1,9 @@
 """Reads how a server treats applications. The server is not changed."""
 
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, date, datetime, timedelta
 from typing import Final
 
@@ -50,6 +50,8 @@ class Behaviour:
     """Those behind its certificate. Empty if the server made that by itself, and None if it was not seen."""
     successor: str = ""
     """The server that takes the writes in its place, if it is a former source."""
+    lent: Mapping[str, Sequence[str]] = field(default_factory=dict, repr=False)
+    """The server's own value and the given one, for each variable that its promotion could not persist."""
 
     def encode(self) -> str:
         plugins = {name: sorted(getattr(self, name)) for name in ("disabled_plugins", "used_plugins")}
@@ -69,30 +71,37 @@ class Behaviour:
             return None
 
 
-def read_behaviour(server: AdminServerConnection) -> Behaviour:
-    """Read a server. Raises ServerError."""
-    dialect = server.get_sql_dialect()
-    variables = server.variables((*VARIABLE_NAMES, "system_time_zone", "have_ssl", "wsrep_on"))
+def read_values(server: AdminServerConnection) -> Behaviour:
+    """Read only a server's variables and time zones. Raises ServerError."""
+    variables = server.variables((*VARIABLE_NAMES, "system_time_zone", "have_ssl", "wsrep_on", "read_only"))
     for name in ("init_connect", "mandatory_roles"):
         if variables.get(name):  # SHOW VARIABLES cuts long values.
             variables[name] = str(server.rows(f"SELECT @@GLOBAL.{name}")[0][0])
-    if "have_ssl" in variables:
-        has_tls = variables["have_ssl"] == "YES"
-    else:
-        has_tls = any(server.show_global_values("STATUS LIKE 'Ssl_server_not_after'").values())
-    plugins = server.rows(_PLUGINS_SQL)
     zone, system_offsets = variables["time_zone"], _read_offsets(server, SYSTEM_ZONE)
     return Behaviour(
         address=server.address,
-        dialect=dialect,
+        dialect=server.get_sql_dialect(),
         variables=variables,
         offsets=system_offsets if zone == SYSTEM_ZONE else _read_offsets(server, zone),
         system_offsets=system_offsets,
         has_named_zones=bool(_read_offsets(server, _COMMON_ZONE, weeks=1)),
+    )
+
+
+def read_behaviour(server: AdminServerConnection) -> Behaviour:
+    """Read a server. Raises ServerError."""
+    values = read_values(server)
+    if "have_ssl" in values.variables:
+        has_tls = values.variables["have_ssl"] == "YES"
+    else:
+        has_tls = any(server.show_global_values("STATUS LIKE 'Ssl_server_not_after'").values())
+    plugins = server.rows(_PLUGINS_SQL)
+    return replace(
+        values,
         has_tls=has_tls,
         active_plugins={name: library or "" for name, status, library in plugins if status == "ACTIVE"},
         disabled_plugins={name for name, status, _ in plugins if status == "DISABLED"},
-        used_plugins=_read_used_plugins(server, dialect),
+        used_plugins=_read_used_plugins(server, values.dialect),
         authorities=list_authorities(server.list_certificates()),
     )
 

@@ -54,12 +54,18 @@ def _without_option(names: str) -> list[Setting]:
     return [Setting(name, has_option=False) for name in names.split()]
 
 
-SETTINGS: Final = (
-    # The values that a statement computes. A new character set resets the collation, and so comes first.
-    *_each("time_zone sql_mode old_mode character_set_server collation_server character_set_collations"),
+_COMPUTING: Final = (
+    # A new character set resets the collation, and so comes first.
+    *_each("time_zone sql_mode character_set_server collation_server"),
     *_each("auto_increment_increment auto_increment_offset div_precision_increment group_concat_max_len"),
     *_each("lc_time_names default_week_format block_encryption_mode default_regex_flags max_sort_length"),
-    *_each("windowing_use_high_precision"),
+)
+HANDED_OVER: Final = (*_COMPUTING, Setting("init_connect"))
+"""What a promotion gives to the candidate."""
+SETTINGS: Final = (
+    # The values that a statement computes.
+    *_COMPUTING,
+    *_each("old_mode character_set_collations windowing_use_high_precision"),
     *_without_option("default_collation_for_utf8mb4 sql_auto_is_null sql_select_limit"),
     *_static("innodb_autoinc_lock_mode"),
     # The tables and indexes that DDL makes.

@@ -44,17 +44,17 @@ def test_a_promotion_by_hand_warns_before_and_the_status_keeps_what_is_undone(wo
     operator = Operator(estate.cluster.leader(), {"KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD})
     first.execute("SET GLOBAL event_scheduler = ON")
     first.execute("CREATE EVENT shop.tidy ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO SET @a = 1")
-    first.execute("SET GLOBAL time_zone = '+09:00', GLOBAL div_precision_increment = 6")
+    first.execute("SET GLOBAL innodb_strict_mode = OFF, GLOBAL default_password_lifetime = 900")
     run_unlogged(first, "CREATE USER reports")
     estate.check()
 
     done = estate.promote(second, user=ADMIN_USER)
     assert done.returncode == 0, done
     warnings = [line for line in done.stderr.splitlines() if line.startswith("kingbus: warning: ")]
-    assert [("not +09:00" in each, "'reports'@'%'" in each) for each in warnings] == [(True, False), (False, True)]
+    assert [("not 900" in each, "'reports'@'%'" in each) for each in warnings] == [(True, False), (False, True)]
     operator.follows(f"kingbus source rejoin {address(first)} --as {ADMIN_USER}")
     doctor = " ".join(operator.types(f"kingbus doctor --as {ADMIN_USER}").stdout.split())
-    assert "time_zone = 'SYSTEM'" not in doctor
+    assert "innodb_strict_mode = ON" not in doctor
 
     seen = operator.sees("promotion-settings")
     accept, confirm = commands_in(seen.action)
@@ -64,11 +64,10 @@ def test_a_promotion_by_hand_warns_before_and_the_status_keeps_what_is_undone(wo
     assert operator.types(confirm.replace("USER", ADMIN_USER)).returncode == 1
     operator.sees_no_more("promotion-accounts")
     left = operator.sees("promotion-settings").text
-    assert ("time_zone" in left, "div_precision_increment" in left) == (False, True)
+    assert ("innodb_strict_mode" in left, "default_password_lifetime" in left) == (False, True)
     operator.follows(accept)
     operator.sees_no_more("promotion-settings")
 
-    second.execute("SET GLOBAL time_zone = 'SYSTEM'")
     operator.follows(f"kingbus source semi-sync off --as {ADMIN_USER}")
     second.kill9()
     done = estate.promote(third, "--accept-loss", user=ADMIN_USER)
@@ -127,8 +126,8 @@ def test_a_guard_compares_the_new_primary_and_spares_the_last_right_value(world:
     old, (new, other) = estate.source, estate.replicas
     operator = Operator(estate.cluster.leader(), {"KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD})
     other.kill9()
-    old.execute("SET GLOBAL time_zone = '+09:00'")
-    old.set_extra(["read_only=ON", "default_time_zone=+09:00"])
+    old.execute("SET GLOBAL default_password_lifetime = 900")
+    old.set_extra(["read_only=ON", "default_password_lifetime=900"])
     operator.follows(f"kingbus instance add {address(new)} --as {ADMIN_USER}")
     words, log = (
         ["source", "guard", "--as", ADMIN_USER, "--save-to", str(world.directory)],
@@ -146,7 +145,7 @@ def test_a_guard_compares_the_new_primary_and_spares_the_last_right_value(world:
         operator.sees("instance-differs")
         wait_for(lambda: operator.node.receiver_status()["failover"]["candidate"], what="a successor")
         old.kill9()
-        assert "not +09:00" in operator.sees("promotion-settings").text
+        assert "not 900" in operator.sees("promotion-settings").text
         processes.kill(guard)
         start_guard()
         old.start()
@@ -154,7 +153,7 @@ def test_a_guard_compares_the_new_primary_and_spares_the_last_right_value(world:
         wait_for(old.replica_status, what="the rejoin", explain=log.read_text)
         # A further difference shows that the guard has compared the former primary.
         old.execute("SET GLOBAL div_precision_increment = 6")
-        assert "time_zone" not in operator.sees("instance-differs").action
+        assert "default_password_lifetime" not in operator.sees("instance-differs").action
         old.execute("SET GLOBAL div_precision_increment = DEFAULT")
         new.execute(statements_in(operator.sees("promotion-settings"))[0])
         operator.sees_no_more("promotion-settings")

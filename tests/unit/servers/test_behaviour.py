@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.servers.behaviour.differences import describe_remedy, find_differences
+from kingbus.servers.behaviour.differences import describe_remedy, find_differences, hide_secrets
+from kingbus.servers.behaviour.handover import plan_handover
 from kingbus.servers.behaviour.reading import Behaviour
 from kingbus.servers.dialect import ReplicationSqlDialect
 
@@ -49,6 +50,26 @@ def test_no_statement_or_option_would_lock_out_the_clients_of_a_replica_or_preve
         *("TLS", "lower_case_table_names", "init_connect", "require_secure_transport")
     ]
     assert not any(each.statement or (each.options and each.suits_empty_server) for each in found)
+
+
+@pytest.mark.parametrize(
+    ("zone", "offsets", "statement"),
+    [
+        ("Asia/Tokyo", (540, 540), "SET PERSIST time_zone = '+09:00'"),
+        ("Europe/Berlin", (60, 120), ""),
+        ("SYSTEM", (60, 120), ""),
+    ],
+)
+def test_a_zone_that_a_candidate_lacks_is_handed_over_only_as_a_constant_offset(zone, offsets, statement) -> None:
+    primary = replace(server("a:1", time_zone=zone), offsets=offsets)
+    assert [each.statement for each in plan_handover(primary, server("b:1", time_zone="SYSTEM"))] == [statement]
+
+
+def test_an_init_connect_is_handed_over_unless_only_its_checksum_is_known() -> None:
+    primary, candidate = server("a:1", init_connect="CALL audit.login()"), server("b:1", init_connect="")
+    assert [each.value for each in plan_handover(primary, candidate) if each.statement] == ["CALL audit.login()"]
+    assert [each.statement for each in plan_handover(hide_secrets(primary), candidate)] == [""]
+    assert not plan_handover(hide_secrets(primary), primary)
 
 
 def test_named_zones_are_loaded_before_one_is_set() -> None:
