@@ -118,7 +118,11 @@ class Guard:
         account, self._channel = options.promotion_options.account, options.rejoin_options.channel
         # Add an address check to the MySQL account that the guard uses for every login. The password is then never sent
         # to an address that no administrator has approved.
-        policy = replace(account.login_policy, check_address_approved=self._require_approved_address)
+        policy = replace(
+            account.login_policy,
+            check_address_approved=self._require_approved_address,
+            find_tls_source=lambda: self._view.get("tls_source", "") if self._view else "",
+        )
         self._account = replace(account, login_policy=policy)
         self._options = replace(
             options,
