@@ -15,7 +15,8 @@ peer-url: http://127.0.0.1:9590
 ## Directory for the log, its index and this member's identity. Created if missing; never shared.
 data-dir: /var/lib/kingbus
 
-## The admin API, `http://` or `https://`. Without `auth` it listens on loopback only.
+## The admin API: `https://`, or `http://` on loopback. Without `auth` it listens on loopback only,
+## and serves the node's own user and root.
 admin-url: http://127.0.0.1:9595
 
 ## Serves `/metrics`, `/health`, `/ready` and `/primary`. Uses HTTPS if `admin-url` does, and HTTP
@@ -66,7 +67,8 @@ log-dir: ""
 log-level: info
 
 ## The key that seals passwords in the log: `openssl rand -hex 32`, mode 0600, the same on every
-## member. Without it the first leader creates a key and the members pass it on.
+## member. Needed if `peer-url` is not on loopback, unless the node founds a cluster alone or uses
+## `kingbus join`. Without it the first leader creates a key and the members pass it on.
 # cluster-key-file: /etc/kingbus/cluster.key
 
 ## What is kept while the reserve has space. The leader's values apply.
@@ -269,8 +271,8 @@ apply-changes: false
 #     names: [kingbus.example.com]
 #   ## TLS between members.
 #   peer:
-#     ## `preferred` requires certificates once all members show one. `required` does so from the
-#     ## first connection, and needs `cluster-key-file` on every member.
+#     ## `required` needs certificates from the first connection, and `cluster-key-file` on every member.
+#     ## `preferred` is the same with that file, except on loopback; otherwise it waits until all show one.
 #     mode: preferred
 #     ## Your authorities, in addition to the cluster's. Give `ca`, `cert` and `key`, or none.
 #     ca: /etc/kingbus/peer-ca.pem
@@ -292,5 +294,6 @@ apply-changes: false
 #   first-admin: ana
 #   ## File with that account's first password. You may delete the file once the account exists.
 #   first-admin-password-file: /etc/kingbus/first-admin.password
-#   ## Listen on `admin-url` without credentials. Anyone who reaches it controls the cluster.
+#   ## Accept an `http` admin URL on the network, and members without a key. Without a token or
+#   ## accounts, anyone who reaches `admin-url` then controls the cluster.
 #   insecure: false
