@@ -262,7 +262,7 @@ def failover(
         given = [word for name, value in values.items() if value for word in (name, str(value))]
         given += ["--accept-settings"] if accept_settings else []
         options = options and replace(options, accepts_other_settings=accept_settings)
-        options = _look_before_switch(member, request, options, accepts_settings=accept_settings)
+        options = _look_before_switch(member, request, options)
         if options is not None:
             reply = _run_promotion(member, options, given, as_json=as_json)
         else:
@@ -301,7 +301,7 @@ def _look_after_promotion(member: ClusterConnection, channel: str, *, accepts_se
 
 
 def _look_before_switch(
-    member: ClusterConnection, request: FailoverRequest, options: PromotionOptions | None, *, accepts_settings: bool
+    member: ClusterConnection, request: FailoverRequest, options: PromotionOptions | None
 ) -> PromotionOptions | None:
     """Print what readers and applications would miss. Return the options with what was read of the source.
 
@@ -320,7 +320,7 @@ def _look_before_switch(
 
             preview = Preview(member, request.channel, options.account, request.candidate_address)
             warnings += preview.list_warnings(status, source)
-            if preview.former is not None and not accepts_settings:
+            if preview.former is not None and not options.accepts_other_settings:
                 require_same_results(status, preview.former.behaviour, options.account, request.candidate_address)
             options, is_lost = replace(options, former_source=preview.former), preview.former is None
         if is_lost and not status["semi_sync"]:
@@ -353,7 +353,6 @@ def _build_promotion_options(
         timeout_seconds=seconds,
         relay_addresses=[parse_address_option("--listener", each) for each in listeners],
         attach_hook=(lambda: _run_attach_command(attach, to)) if attach else None,
-        accepts_unknown_safety=False,
     )
 
 

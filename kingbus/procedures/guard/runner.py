@@ -449,7 +449,7 @@ class Guard:
             return reason
         text = f"{reason}. Bring the source back if you can"
         if command := self._format_promotion_command():
-            command += " --accept-loss" if self._count_unwatched_seconds(view) else ""
+            command += " --accept-loss"
             text += f". Otherwise promote by hand, which gives up any commits that the relay lacks: `{command}`"
         return text
 

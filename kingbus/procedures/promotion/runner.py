@@ -143,7 +143,6 @@ class PromotionOptions:
     """Times the candidate and the whole promotion. A guard's clock leaves out its own delays."""
     before_switch: Callable[[], None] = lambda: None
     """Runs just before the relay is told to switch. It may raise ConcurrentPromotionError to suspend the promotion."""
-    accepts_unknown_safety: bool = True
     accepts_other_settings: bool = False
     former_source: FormerSource | None = None
     """What was last read of the source, for the promoted server to get and to be compared with."""
@@ -376,7 +375,7 @@ class Promotion:
             # to deal with the old source.
             self._record = PromotionRecord(state=PROMOTION_DONE, replaces=relay.old_source_address, candidate=self._to)
             return self._record
-        if not self._options.accepts_unknown_safety:
+        if not self._options.by_guard:
             require_known_safety(observed)
         self._instances = self._instances or self._relay.instances(relay)
         versions = {at: row.get("version") or "" for at, row in self._instances.items()}

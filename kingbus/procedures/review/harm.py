@@ -8,6 +8,7 @@ from kingbus.errors import UnacceptedRiskError
 from kingbus.problems import ProblemCode
 from kingbus.servers.behaviour.differences import describe_differences, describe_remedy, find_differences, hide_secrets
 from kingbus.servers.behaviour.reading import Behaviour, read_behaviour
+from kingbus.servers.behaviour.table import HANDED_OVER
 from kingbus.servers.errors import ServerError
 from kingbus.servers.server import OperatorAccount
 
@@ -45,9 +46,10 @@ def require_same_results(status: SyncerStatusData, primary: Behaviour, account: 
 def list_undone(status: SyncerStatusData, *, accepts_settings: bool) -> list[str]:
     """Name what the applications still miss after a promotion. Lost commits were accepted, or never promised."""
     codes = {each["code"] for each in status.get("problems", ())}
+    harmful = _SILENT_DIFFERENCES.union(each.name for each in HANDED_OVER)
     is_left = {
         "scheduled events": ProblemCode.PROMOTION_EVENTS in codes,
         "accounts": ProblemCode.PROMOTION_ACCOUNTS in codes,
-        "settings": not (accepts_settings or _SILENT_DIFFERENCES.isdisjoint(status.get("changed_settings", ()))),
+        "settings": not (accepts_settings or harmful.isdisjoint(status.get("changed_settings", ()))),
     }
     return [name for name, value in is_left.items() if value]

@@ -48,8 +48,14 @@ def test_a_promotion_by_hand_warns_before_and_the_status_keeps_what_is_undone(wo
     run_unlogged(first, "CREATE USER reports")
     estate.check()
 
+    second.execute("SET GLOBAL sql_auto_is_null = ON")
     done = estate.promote(second, user=ADMIN_USER)
-    assert done.returncode == 0, done
+    assert (done.returncode, "--accept-settings" in done.stderr) == (1, True), done
+    assert operator.node.receiver_status()["promotion"] is None
+    second.execute("SET GLOBAL sql_auto_is_null = OFF")
+
+    done = estate.promote(second, user=ADMIN_USER)
+    assert (done.returncode, "lacks accounts of the former source" in done.stderr) == (4, True), done
     warnings = [line for line in done.stderr.splitlines() if line.startswith("kingbus: warning: ")]
     assert [("not 900" in each, "'reports'@'%'" in each) for each in warnings] == [(True, False), (False, True)]
     operator.follows(f"kingbus source rejoin {address(first)} --as {ADMIN_USER}")
@@ -71,7 +77,7 @@ def test_a_promotion_by_hand_warns_before_and_the_status_keeps_what_is_undone(wo
     operator.follows(f"kingbus source semi-sync off --as {ADMIN_USER}")
     second.kill9()
     done = estate.promote(third, "--accept-loss", user=ADMIN_USER)
-    assert done.returncode == 0, done
+    assert done.returncode == 4, done
     assert "they stay off: shop.tidy" in done.stderr.replace("`", "")
     operator.node.kill9()
     operator.node.start()
