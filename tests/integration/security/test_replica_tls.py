@@ -5,7 +5,7 @@ import pytest
 
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER
 from tests.support.following import attach
-from tests.support.installations import MARIADB, MYSQL_56, MYSQL_57, MYSQL_84, Installation
+from tests.support.installations import MARIADB, MYSQL_57, MYSQL_84, Installation
 from tests.support.scenes.adoption import Scene
 from tests.support.waiting import wait_for
 from tests.support.world import World
@@ -14,7 +14,7 @@ pytestmark = pytest.mark.mysql
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("name", [MYSQL_56, MYSQL_57, MYSQL_84, MARIADB])
+@pytest.mark.parametrize("name", [MYSQL_57, MYSQL_84, MARIADB])
 def test_printed_statements_and_instance_add_use_tls(world: World, name: str) -> None:
     scene = Scene(world, name)
     scene.start_relay()

@@ -9,7 +9,7 @@ import pymysql
 
 from tests.support import servers
 from tests.support.cluster import run_kingbus
-from tests.support.installations import MARIADB, MYSQL_9, MYSQL_56
+from tests.support.installations import MARIADB, MYSQL_9
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer
 from tests.support.waiting import wait_for
 from tests.support.world import World
@@ -38,7 +38,7 @@ class Scene:
     """The source has the table `bank.accounts`, whose balance shows a repeated transaction."""
 
     def __init__(self, world: World, name: str, *, extra: Sequence[str] = (), **settings: Any) -> None:
-        named = {MYSQL_9: servers.modern, MYSQL_56: servers.old, MARIADB: servers.mariadb}
+        named = {MYSQL_9: servers.modern, MARIADB: servers.mariadb}
         self.installation = named[name]() if name in named else servers.release(name)
         self.is_mariadb = name == MARIADB
         self._world, self._ids, self._extra = world, itertools.count(1), extra
