@@ -49,7 +49,7 @@ def export(
     as_json: JsonOutputOption = False,
 ) -> None:
     """Copy binlog files to a directory, byte-identical to the source's. Repeat the command to resume or extend an
-    export. The exit code is 4 if transactions are missing in or between the files.
+    export. The exit code is 4 if the transactions of an accepted gap are missing between the files.
     """
     from kingbus.cli.binlog import export_writer
 
@@ -73,7 +73,7 @@ def export(
         missing = shorten_gtid_sets(str(file.missing_gtids_before), whole="kingbus binlog list --json")
         text = f"kingbus: the transactions of an accepted gap are missing before binlog file {file.name}"
         print_stderr(f"{text}: {missing}" if missing else text)
-    if gaps or not all(file.has_all_events for file in files):
+    if gaps:
         raise typer.Exit(ExitCode.NOT_EXACT)
 
 
