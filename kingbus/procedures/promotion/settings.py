@@ -23,6 +23,8 @@ from kingbus.servers.behaviour.handover import describe_obstacles, list_lapsed, 
 from kingbus.servers.behaviour.reading import Behaviour, read_values
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.server import AdminServerConnection, OperatorAccount
+from kingbus.source.choice.fitness import channel_connects_to
+from kingbus.state.promotion import PROMOTION_DONE
 
 ACCEPT_OPTION: Final = "--accept-settings"
 
@@ -70,6 +72,8 @@ class SettingsHandover:
     ) -> Behaviour | None:
         """Read the server that has the applications, if it answers and the caller has not read it."""
         upstream = next((each for each in observed.upstreams if each.state and each.state.is_writable), None)
+        if upstream is None and _has_replaced_old_source(observed):
+            return None
         primary = upstream or observed.old
         # A source that is read-only may have restarted, and lost what the guards have seen.
         if primary.state is None or (is_stored and not primary.state.is_writable):
@@ -88,7 +92,9 @@ class SettingsHandover:
             try:
                 if found.name != "init_connect":
                     trial.ask(format_assignment("SESSION", found.name, found.value))
-                trial.ask(f"SET GLOBAL {found.name} = @@GLOBAL.{found.name}")
+                # Even the same character set would reset the collation, which takes the same privilege.
+                name = "collation_server" if found.name == "character_set_server" else found.name
+                trial.ask(f"SET GLOBAL {name} = @@GLOBAL.{name}")
             except ServerRefusedError as error:
                 if not trial.is_connected:
                     raise
@@ -118,6 +124,15 @@ class SettingsHandover:
                 return True
         self._server.ask(format_assignment("GLOBAL", found.name, found.value))
         return False
+
+
+def _has_replaced_old_source(observed: PromotionObservations) -> bool:
+    """Tell whether the candidate has had the applications since the old source, and is only made writable again."""
+    relay, old = observed.relay, observed.old.state
+    last = relay.promotion
+    is_promoted = last is not None and last.state == PROMOTION_DONE and last.candidate == relay.source
+    is_rejoined = old is not None and any(channel_connects_to(each, relay.own) for each in old.links)
+    return relay.is_changed and (is_promoted or is_rejoined)
 
 
 def restore_lent_settings(

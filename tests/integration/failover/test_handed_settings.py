@@ -35,17 +35,36 @@ def test_a_switchover_persists_the_values_and_ends_older_sessions(world: World) 
     estate = Estate(world, servers.modern(), nodes=1)
     old, new = estate.source, estate.replicas[0]
     old.execute("CREATE USER pool IDENTIFIED BY 'pool-secret'")
+    old.execute("CREATE DATABASE held")
+    old.execute("CREATE TABLE held.t (id INT PRIMARY KEY)")
     estate.check()
     values = VALUES | {"init_connect": "DO 'a\\\\b'"}
     set_values(old, values)
     values = read(old, values)
+
+    # A switchover that does not get to its end changes no value.
+    set_values(new, {"collation_server": "utf8mb4_bin"})
+    own = read(new, values)
+    new.execute("LOCK TABLES held.t READ")
+    old.execute("INSERT INTO held.t VALUES (1)")
+    late = estate.promote(new, "--wait", "2s", user=ADMIN_USER)
+    new.execute("UNLOCK TABLES")
+    assert (late.returncode, read(new, values)) == (3, own), late
+
     with new.connect(user="pool", password="pool-secret") as pooled:
         done = estate.promote(new, user=ADMIN_USER)
         assert done.returncode == 0, done
         with pytest.raises(pymysql.OperationalError):
             pooled.cursor().execute("SELECT 1")
     new.restart()
+    reconnect(new)
     assert read(new, values) == values
+
+    # Making the source writable again takes nothing from the former one.
+    set_values(new, {"time_zone": "+02:00", "read_only": "ON"})
+    done = estate.promote(new, user=ADMIN_USER)
+    assert done.returncode == 0, done
+    assert new.value("SELECT @@GLOBAL.time_zone") == "+02:00"
 
 
 def test_a_guard_gives_the_values_again_after_a_restart_and_spares_an_unfit_candidate(world: World) -> None:
