@@ -109,6 +109,7 @@ _SETTING_VARIABLES: Final = (
     "log_bin_compress",
     "gtid_mode",
     "require_secure_transport",
+    "innodb_native_foreign_keys",
     *LOG_REPLICA_UPDATES_NAMES,
     *expiry.BINLOG_RETENTION_VARIABLES,
     *_SEMI_SYNC_ENABLED_VARIABLES,

@@ -63,7 +63,7 @@ class CaptureChecker:
         if not (survey.is_complete or self.log.state.is_empty):
             survey = replace(survey, names=[*survey.names, *await _find_table_names_in_log(self.log, patterns)])
         warnings += judge_patterns(patterns, survey, accepted=accepted)
-        if not user.accepts_cascades and (risk := find_replica_risk(patterns, survey)):
+        if self._minds_cascades(user) and (risk := find_replica_risk(patterns, survey)):
             choice = self.log.state.choice
             if is_list_new and choice is not None and any(each.user == user.name for each in choice.filtered):
                 raise risk
@@ -72,7 +72,7 @@ class CaptureChecker:
 
     async def check_new_replica(self, user: User) -> None:
         """Raise MySQLError unless a replica may begin to read as this user."""
-        if user.accepts_cascades or (patterns := self._read_patterns(user)) is None:
+        if not self._minds_cascades(user) or (patterns := self._read_patterns(user)) is None:
             return
         survey = await self._ask_source(user, patterns)
         if survey.login_failure and not survey.is_login_refused:
@@ -83,6 +83,12 @@ class CaptureChecker:
                 f"The relay refuses this user's list, because {risk.without_outcome()}. To go on, {risk.instead}. "
                 f"Or accept that: kingbus user set {accept}"
             )
+
+    def _minds_cascades(self, user: User) -> bool:
+        """Tell whether the keys matter. MySQL 9.6 and later log a cascade's rows, unless InnoDB is to make them."""
+        source = self.log.state.source
+        are_logged = source is not None and source.variables.get("innodb_native_foreign_keys") == "OFF"
+        return not (user.accepts_cascades or are_logged)
 
     def _read_patterns(self, user: User) -> TablePatterns | None:
         """Return the user's list, or None if it has all tables."""

@@ -10,7 +10,12 @@ pytestmark = pytest.mark.mysql
 
 
 def test_a_list_that_would_leak_or_lose_changes_is_refused(world: World, modern: Installation) -> None:
-    source, cluster = world.relayed(modern, count=1)
+    source, cluster = world.server(modern, "source", server_id=1), world.cluster(count=1)
+    if source.execute("SHOW VARIABLES LIKE 'innodb_native_foreign_keys'"):
+        source.set_extra(["innodb_native_foreign_keys=ON"])
+        source.restart()
+    cluster.start_receiver(source)
+    cluster.start_listeners()
     for statement in (
         "CREATE DATABASE crm",
         "CREATE TABLE crm.customers (id INT PRIMARY KEY)",
@@ -60,3 +65,32 @@ def test_a_list_that_would_leak_or_lose_changes_is_refused(world: World, modern:
     assert "--accept-cascades" in run("set", "--tables=crm.older", status=1)
     run("set", "--tables=crm.older", "--accept-cascades")
     assert "--accept-cascades" in run("set", "--tables=crm.old*", status=1)
+
+
+def test_a_replica_needs_no_parent_if_the_source_logs_cascades(world: World, modern: Installation) -> None:
+    source, cluster = world.relayed(modern, count=1)
+    if not source.execute("SHOW VARIABLES LIKE 'innodb_native_foreign_keys'"):
+        pytest.skip("only MySQL 9.6 and later log the rows of a cascade")
+    for statement in (
+        "CREATE DATABASE crm",
+        "SET sql_log_bin = 0",
+        "CREATE TABLE crm.customers (id INT PRIMARY KEY)",
+        "CREATE TABLE crm.orders (id INT, FOREIGN KEY (id) REFERENCES crm.customers (id) ON DELETE CASCADE)",
+        "SET sql_log_bin = 1",
+    ):
+        source.execute(statement)
+    cluster.wait_for_gtids(source.gtid_executed(), source)
+    node, replica = cluster.leader(), world.server(modern, "replica", server_id=2)
+    done = node.command("user", "create", "cdc", "--role=replication", "--tables=crm.orders")
+    assert (done.returncode, "cascade" in done.stderr) == (0, False), done.stderr
+
+    replica.execute("CREATE DATABASE IF NOT EXISTS crm")
+    replica.execute("CREATE TABLE crm.orders (id INT)")
+    replica.execute(f"SET GLOBAL gtid_purged = '+{source.gtid_executed()}'")
+    replica.change_source(host=node.host, port=node.listen_port, user="cdc", password=done.stdout.strip())
+    replica.start_replica()
+    source.execute("INSERT INTO crm.customers VALUES (1), (2)")
+    source.execute("INSERT INTO crm.orders VALUES (1), (2)")
+    source.execute("DELETE FROM crm.customers WHERE id = 1")
+    replica.wait_for_gtids(source.gtid_executed())
+    assert replica.value("SELECT GROUP_CONCAT(id) FROM crm.orders") == "2"
