@@ -23,7 +23,7 @@ KEYS = {
 @pytest.mark.parametrize("name", ["old", MYSQL_57, MYSQL_84, "modern", MARIADB])
 def test_table_filter_warns_about_every_cascading_foreign_key_from_excluded_tables(world: World, name: str) -> None:
     installation = servers.release(name) if "-" in name else getattr(servers, name)()
-    source = world.server(installation, "source", server_id=1)
+    source = world.server(installation, "source", server_id=1, extra=["loose-innodb_native_foreign_keys=ON"])
     for database in ("shop", "Shop", "crm"):
         source.execute(f"CREATE DATABASE {database}")
     for number, (parent, rule) in enumerate(KEYS.items()):

@@ -10,10 +10,8 @@ pytestmark = pytest.mark.mysql
 
 
 def test_a_list_that_would_leak_or_lose_changes_is_refused(world: World, modern: Installation) -> None:
-    source, cluster = world.server(modern, "source", server_id=1), world.cluster(count=1)
-    if source.execute("SHOW VARIABLES LIKE 'innodb_native_foreign_keys'"):
-        source.set_extra(["innodb_native_foreign_keys=ON"])
-        source.restart()
+    source = world.server(modern, "source", server_id=1, extra=["loose-innodb_native_foreign_keys=ON"])
+    cluster = world.cluster(count=1)
     cluster.start_receiver(source)
     cluster.start_listeners()
     for statement in (

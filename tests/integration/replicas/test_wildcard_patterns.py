@@ -20,7 +20,9 @@ OTHERS = ("shop.order_drafts", "shop.orders", "tenant_1.users", "tenant_test.ord
 def test_replica_with_wildcard_table_filter_gets_only_matching_non_excluded_tables(world: World, flavor: str) -> None:
     installation = getattr(servers, flavor)()
     source, replica = (
-        world.server(installation, name, server_id=number, extra=("binlog_format=ROW",))
+        world.server(
+            installation, name, server_id=number, extra=("binlog_format=ROW", "loose-innodb_native_foreign_keys=ON")
+        )
         for number, name in enumerate(("source", "replica"), 1)
     )
     cluster = world.cluster(count=1)
