@@ -6,7 +6,6 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from kingbus.accounts.roles import CALLER_WITHOUT_AUTH, AdminApiCaller
 from kingbus.accounts.users import REPLICATION, RIGHT_MONITOR, RIGHT_PROCESS
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError
@@ -108,15 +107,9 @@ def build_user_name_clash_error(name: str) -> ConflictError:
     )
 
 
-def table_filter_bypass_warnings(user: replies.UserData, caller: AdminApiCaller) -> Iterator[str]:
-    """Yield warnings if a user's `--tables` restriction can be bypassed, either through an admin API without
-    authentication or through queries forwarded to the source.
-    """
-    if not user.tables or TablePatterns.from_patterns(user.tables).has_all_tables:
-        return
-    if caller is CALLER_WITHOUT_AUTH:
-        yield "the admin API asks for no credentials, so whoever reaches it can read every table: set auth.token-file"
-    if user.queries_as:
+def table_filter_bypass_warnings(user: replies.UserData) -> Iterator[str]:
+    """Yield a warning if queries that are forwarded to the source can bypass a user's `--tables` restriction."""
+    if user.queries_as and user.tables and not TablePatterns.from_patterns(user.tables).has_all_tables:
         yield (
             "--tables limits only the binlog stream, not forwarded queries: at the source, grant "
             f"{user.queries_as} only these tables"

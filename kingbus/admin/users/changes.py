@@ -34,7 +34,6 @@ from kingbus.admin.common.operation import (
     AppliedRaftState,
     ChannelName,
     ForwardedLeaderOperation,
-    HttpRequestContext,
     LostReplyRetryRule,
     Route,
 )
@@ -330,7 +329,7 @@ class UserOperations:
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
         dials=(),
     )
-    async def create(self, request: schema.CreateUser, call: HttpRequestContext) -> replies.NewUserData:
+    async def create(self, request: schema.CreateUser) -> replies.NewUserData:
         """Create a user account. If the request has no password, generate one and return it in this reply; it cannot be
         retrieved later.
         """
@@ -346,7 +345,7 @@ class UserOperations:
         warnings = await self._check_capture(request, User(name=request.name), order) if captured else []
         await self._send_change_to_leader(order)
         reply = self._build_user_reply(request.name, host, "" if request.password else password)
-        reply.warnings = [*warnings, *capture.table_filter_bypass_warnings(reply, call.caller)] if captured else []
+        reply.warnings = [*warnings, *capture.table_filter_bypass_warnings(reply)] if captured else []
         return reply
 
     @Route(
@@ -358,7 +357,7 @@ class UserOperations:
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
         dials=(),
     )
-    async def change(self, request: schema.ChangeUser, call: HttpRequestContext) -> replies.NewUserData:
+    async def change(self, request: schema.ChangeUser) -> replies.NewUserData:
         """Change a user's role, password, `--tables` or `--queries-as` options. The role of an account that
         `kingbus server start` created cannot be changed here.
         """
@@ -407,7 +406,7 @@ class UserOperations:
             await self._send_change_to_leader(order)
         shown = password if request.new_password else ""
         reply = self._build_user_reply(account.name, account.host, shown, is_own=stored is None)
-        reply.warnings = [*warnings, *capture.table_filter_bypass_warnings(reply, call.caller)] if captured else []
+        reply.warnings = [*warnings, *capture.table_filter_bypass_warnings(reply)] if captured else []
         return reply
 
     @Route(

@@ -5,12 +5,10 @@ from typing import Any
 
 import pytest
 
-from kingbus.accounts.roles import ADMIN_TOKEN_CALLER
 from kingbus.accounts.users import build_user_record, matches_stored_password
 from kingbus.admin.api.errors import BadRequestError, status_of
 from kingbus.admin.api.member_requests import packed
 from kingbus.admin.api.schema import ChangeUser, ChangeUsers, CreateUser
-from kingbus.admin.common.operation import HttpRequestContext
 from kingbus.admin.users.changes import CHANGE_USERS_PATH, LEGACY_STORE_USER_PATH
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import User
@@ -30,10 +28,9 @@ async def test_user_update_is_split_into_several_requests_for_a_leader_on_an_old
 
     known["PUT", CHANGE_USERS_PATH] = replace(now, handler_method=before)
     users = pair.n2.operations.users
-    call = HttpRequestContext(caller=ADMIN_TOKEN_CALLER, host=None, action="", body=b"")
-    made = await users.create(CreateUser(name="app", host="10.1.%", role="admin"), call)
+    made = await users.create(CreateUser(name="app", host="10.1.%", role="admin"))
     assert (made.host, made.role) == ("10.1.%", "admin")
-    await users.change(ChangeUser(name="app", role="read", password="new"), call)
+    await users.change(ChangeUser(name="app", role="read", password="new"))
     (stored,) = pair.shared.state.users.values()
     assert (list(stored.rights), matches_stored_password(stored, "new")) == (["monitor"], True)
 
