@@ -157,7 +157,8 @@ class _Rules:
             return self._step(found, f"wait a few seconds: {why}", Effect.WAITS)
         back = f"bring the source {self._address} back"
         is_protected = source.get("semi_sync") or self._failover["is_guarded"]
-        if is_protected and self._may_lack_commits():
+        is_promotion_refused = source.get("known_loss") and best_candidate(source)
+        if is_promotion_refused or (is_protected and self._may_lack_commits()):
             return self._step(found, f"{back}: it may have confirmed commits that the relay lacks. {_SEE_MANUAL}")
         if self._guards_act and obstacle is not FailoverObstacleKind.COOL_DOWN:
             return self._step(found, f"{back}: no guard can replace it yet. {_SEE_MANUAL}")

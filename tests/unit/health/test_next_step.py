@@ -105,8 +105,10 @@ def test_a_promotion_by_hand_is_advised_only_without_a_guard(healthy: Facts) -> 
         assert "--as" in step
 
 
-def test_a_promotion_that_may_lose_commits_is_not_advised(healthy: Facts) -> None:
-    (step,) = actions(guarded(healthy, failover=NO_GUARD, known_loss="semi-sync was off", **DOWN))
+@pytest.mark.parametrize("has_semi_sync", [True, False])
+def test_a_promotion_that_may_lose_commits_is_not_advised(healthy: Facts, has_semi_sync: bool) -> None:
+    told = {"failover": NO_GUARD | {"is_guarded": has_semi_sync}, "semi_sync": has_semi_sync, **DOWN}
+    (step,) = actions(guarded(healthy, known_loss="semi-sync was off", **told))
     assert step.startswith(f"bring the source {DB1} back") and "--as" not in step
 
 
