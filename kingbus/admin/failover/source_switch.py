@@ -265,11 +265,13 @@ class SourceFailover:
         self, stored: SourceConfig, password: str, request: schema.Failover, doubt: str
     ) -> None:
         """Raise SourceRefusedError if the source is lost, and `doubt` says why it may have commits of its own."""
-        old = self._receiver.records.choice(stored).address
+        choice = self._receiver.records.choice(stored)
+        old = choice.address
         addresses = candidate_source_addresses(stored, self._relay.state.source)
         address = request.to or next_failover_address(addresses, old)
         if not doubt or address in {"", old}:
             return
+        _check_no_promotion_conflict(choice, address, request)
         login = SourceLoginParameters(config=stored, address=address, password=Secret(password), is_trusted=True)
         if (await self._query_old_source(self.build_old_login(login, old))).info is not None:
             return

@@ -4,6 +4,7 @@
 | `options`, `option_values`, `server_url` | the shared options, and the parsers of their values |
 | `selection` | the options that select transactions, and a summary of the selection |
 | `errors`, `output`, `progress_bar` | usage errors, tables, JSON output and progress bars |
+| `outcomes` | the exit codes, and the question before a step |
 | `gtid_features` | the refusal of a command that needs GTIDs |
 | `help_sections` | the grouping of commands and options in `--help` |
 | `work_left` | the follow-up steps that a command prints for the operator |

@@ -10,6 +10,7 @@ from typing import Any, Final
 from kingbus.admin.api.client import AdminClient
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
+from kingbus.search.times import parse_time
 
 SEARCH_RESULT_LINE_TIMEOUT_SECONDS: Final = 600.0
 """How long to wait for each line of a kingbus node's streamed response to a binlog search. The timeout is long because
@@ -87,9 +88,7 @@ def _find_indirect_writes(api: AdminClient, channel: str, given: Mapping[str, st
     except ValueError:
         return
     since = given.get("from")
-    earlier = (
-        since and datetime.fromtimestamp(max(0, datetime.fromisoformat(since).timestamp() - 86400), UTC).isoformat()
-    )
+    earlier = since and datetime.fromtimestamp(max(0, parse_time(since, zone=UTC).timestamp() - 86400), UTC).isoformat()
     for name in sorted(names):
         found = (
             _INDIRECT_WRITER.match(it["statement"] or "") for it in search(kind="ddl", statement=name, from_=earlier)

@@ -24,7 +24,7 @@ from kingbus.servers.behaviour.reading import Behaviour, read_values
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.source.choice.fitness import channel_connects_to
-from kingbus.state.promotion import PROMOTION_DONE
+from kingbus.state.promotion import PROMOTION_DONE, PROMOTION_SOURCE_SWITCHED
 
 ACCEPT_OPTION: Final = "--accept-settings"
 
@@ -58,7 +58,10 @@ class SettingsHandover:
         if self._wanted is not None and self._started != observed.new.started:
             self._before = read_values(self._server)
             found = [self._try(each) for each in plan_handover(self._wanted, self._before)]
-            if (blocked := [each for each in found if not each.statement]) and not self._accepts:
+            # Whoever finishes an interrupted promotion does not decide again: the relay has left the old source.
+            last = observed.relay.promotion
+            is_decided = observed.relay.is_changed and last is not None and last.state == PROMOTION_SOURCE_SWITCHED
+            if (blocked := [each for each in found if not each.statement]) and not (self._accepts or is_decided):
                 text = describe_obstacles(self._wanted.address, self._server.address, blocked)
                 instead = "; ".join(each.by_hand for each in blocked)
                 if observed.by_guard:

@@ -18,6 +18,7 @@ from kingbus.procedures.mistakes.table_structures import quote_table_name
 from kingbus.procedures.recovery.evidence import format_first_names
 from kingbus.procedures.recovery.selection import format_only_option, is_table_selected
 from kingbus.procedures.recovery.target import RestoredServer
+from kingbus.procedures.recovery.warnings import relay_behind_source_warning
 from kingbus.recovery.plan import find_missing_gtids
 from kingbus.search.limits import may_have_missed
 from kingbus.search.question import format_transaction_gtids, transactions
@@ -73,6 +74,8 @@ def may_have_newer_rows(
     """Tell whether a transaction other than the `mistake` may have written to `tables` after the GTID set `end`."""
     lines: list[Mapping[str, Any]] = []
     try:
+        if relay_behind_source_warning(api.get_binlog_syncer_status(channel=channel)):
+            return True
         received = StoredBinlogApiClient(api, channel).fetch_received_gtids()
         later = find_missing_gtids(GtidSet.parse(end), received).subtract(transactions(mistake))
         given = {"gtid": format_transaction_gtids(later), "table": format_table_search_parameter(tables)}

@@ -309,7 +309,7 @@ async def test_dead_old_source_is_reported_down_after_failover_until_it_responds
 
 async def test_former_address_that_leads_to_the_source_is_not_offered_for_seeding(pair, nursery, autojump_clock):
     browser, receiver = Browser(pair.n2), pair.n1.receiver
-    await browser.data("PUT", FAILOVER, {"to": SECOND})
+    await browser.data("PUT", FAILOVER, {"to": SECOND, "accept_loss": True})
     await browser.data("PUT", "/instances", {"address": FIRST, "identity": A})
     receiver.servers[FIRST] = lambda: replace(receiver.info, server_uuid=pair.shared.state.choice.server_uuid)
     nursery.start_soon(pair.n1.channel.source.watch.run)
