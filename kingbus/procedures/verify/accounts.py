@@ -13,7 +13,8 @@ from kingbus.texts import quote_sql_identifier
 
 _NO_SUCH_TABLE_ERROR_CODE: Final = 1146
 _IGNORED_USERS: Final = frozenset(("mysql.sys", "mysql.session", "mysql.infoschema", "mariadb.sys", *OWN_USERS))
-_PASSWORD_PLUGINS: Final = frozenset(("", "mysql_native_password", "caching_sha2_password", "sha256_password"))
+_SALTED_PLUGINS: Final = frozenset(("caching_sha2_password", "sha256_password"))
+_PASSWORD_PLUGINS: Final = _SALTED_PLUGINS | {"", "mysql_native_password"}
 _ACCOUNT_COLUMNS: Final = (
     *("ssl_type", "ssl_cipher", "x509_issuer", "x509_subject"),
     *("max_questions", "max_updates", "max_connections", "max_user_connections"),
@@ -42,8 +43,10 @@ def read_accounts(catalog: Catalog) -> Objects:
     for row in read_grant_table(catalog, "user"):
         secret = row["authentication_string"] or row.get("password") or ""
         is_open = not secret and (row["plugin"] or "") in _PASSWORD_PLUGINS
+        # Such accounts are created at each server separately, so the same password has another hash at each.
+        is_local = row["plugin"] in _SALTED_PLUGINS and "Y" in (row["repl_client_priv"], row["repl_slave_priv"])
         found[_account(row)] = {name: row[name] for name in _ACCOUNT_COLUMNS if name in row} | {
-            "password hash": secret,
+            "password hash": bool(secret) if is_local else secret,
             "plugin": "" if is_open else row["plugin"],
             "attributes": json.loads(row.get("user_attributes") or "{}"),
         }

@@ -254,7 +254,7 @@ def test_documented_verify_commands_report_equal_and_differing_rows(world: World
     _, *words = shlex.split(at_servers(command.replace(DBA, "verifier"), {"db2": comparison.replica}))
 
     done = run_kingbus(*words, environment=environment)
-    assert done.returncode == 0, done
+    assert done.returncode == 0, done.stdout
     assert "the server is recorded as verified" in done.stdout
 
     comparison.replica.execute(f"SET GLOBAL {'' if comparison.is_mariadb else 'super_'}read_only = OFF")
@@ -311,7 +311,9 @@ def test_verify_fails_instead_of_reporting_equal_when_tables_cannot_be_compared(
     )
     assert "GRANT SELECT ON *.*" in refusal(user="reader")
     comparison.write("GRANT SELECT ON *.* TO reader")
-    assert comparison.command(user="reader").returncode == 0
+    unseen = comparison.command(user="reader")
+    assert unseen.returncode == 4, unseen
+    assert "the user lacks TRIGGER" in unseen.stdout
 
     comparison.replica.stop_replica()
     comparison.deposit()

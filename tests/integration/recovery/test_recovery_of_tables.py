@@ -206,6 +206,19 @@ def test_printed_commands_replace_no_newer_rows(world: World) -> None:
     assert scene.source.checksums() == today | {"recovered_shop.t": lost}
 
 
+def test_printed_commands_replace_no_rows_that_the_relay_may_lack(world: World) -> None:
+    scene = Scene(world, "mariadb")
+    backup, lost = scene.restore(), scene.source.checksums()["shop.t"]
+    mistake = scene.write("DELETE FROM shop.t")
+    scene.node.ask("PUT", "/binlog/syncer/stop")
+    scene.source.execute("INSERT INTO shop.t (id) VALUES (77)")
+    today = scene.source.checksums()
+
+    scene.copy_back(scene.recover(f"{backup} --before {mistake} --only shop.t"))
+
+    assert scene.source.checksums() == today | {"recovered_shop.t": lost}
+
+
 @pytest.mark.thorough
 def test_table_recovery_follows_renames_across_schemas(world: World) -> None:
     """Its former name is another table's today, which the copy must leave alone."""
