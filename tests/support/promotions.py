@@ -72,6 +72,10 @@ class Estate:
         self.replicas: list[MySQLServer] = []
         for _ in range(2):
             self._add_replica()
+        wait_for(
+            lambda: self.cluster.leader().receiver_status().get("safety_is_stored", True),
+            what="the relay to record that it has every confirmed commit",
+        )
 
     def _server(self, extra: tuple[str, ...]) -> MySQLServer:
         number = next(self._ids)

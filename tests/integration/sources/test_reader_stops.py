@@ -76,7 +76,7 @@ def test_in_an_outage_commits_flow_and_readers_stop_at_the_first_row_with_other_
     old.execute("ALTER TABLE shop.altered MODIFY id BIGINT")
     assert_equal([new, reader], old)
     unlogged(new, WIDEN)
-    wait_for(lambda: node.receiver_status()["commits_are_safe"], what="safe commits")
+    wait_for(lambda: node.receiver_status()["safety_is_stored"], what="safe commits")
     old.kill9()
     done = promote_with_login(node, new)
     assert done.returncode == 0, done.stderr
