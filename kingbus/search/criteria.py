@@ -6,7 +6,7 @@ from typing import Self
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.table_patterns import TablePatterns, has_wildcards_or_exclusions
-from kingbus.statements.statement import ALL_TABLES, QualifiedTableName
+from kingbus.statements.statement import ALL_TABLES, CHANGE_KIND_DDL, QualifiedTableName
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,3 +112,28 @@ class FoundTransaction:
     connection: int | None = None
     xid: str = ""
     xa_outcome: str = ""
+
+
+def explain_unlogged_changes(criteria: SearchCriteria) -> str:
+    """Return hints for a binlog search that found nothing: which changes these criteria cannot find, such as those made
+    with sql_log_bin=0. Return "" if no hint applies.
+    """
+    reasons = []
+    if criteria.text and criteria.kind != CHANGE_KIND_DDL:
+        reasons.append(
+            "row events have no statement text unless the source logs it (binlog_rows_query_log_events, "
+            "binlog_annotate_row_events), so try --table and --kind without --statement"
+        )
+    if (criteria.has_table_condition or criteria.kind) and criteria.kind != CHANGE_KIND_DDL:
+        reasons.append("rows changed by a foreign key's cascade may not be logged, so try the parent table")
+        reasons.append(
+            "a statement that is logged as text does not name the tables that it changes through "
+            "a trigger, a function or a view"
+        )
+    if criteria.kind and criteria.kind != CHANGE_KIND_DDL:
+        reasons.append("TRUNCATE and DROP are of the kind ddl, so search for them with --kind ddl")
+    if any(table.schema.startswith("!") for table in criteria.tables):
+        reasons.append("in a table list, ! excludes only next to another pattern, as in '*.*,!DB.TABLE'")
+    if criteria.has_table_condition or criteria.kind or criteria.text:
+        reasons.append("nothing is logged with sql_log_bin=0")
+    return "; ".join(reasons)

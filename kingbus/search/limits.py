@@ -7,8 +7,6 @@ from datetime import datetime
 from enum import StrEnum
 from typing import Any, Final
 
-from kingbus.search.criteria import SearchCriteria
-from kingbus.statements.statement import CHANGE_KIND_DDL
 from kingbus.texts import escape_and_truncate, format_count_with_noun
 
 SOURCE_SILENCE_WARNING_SECONDS: Final = 5
@@ -62,31 +60,6 @@ def warnings_as_json(limits: SearchWarnings) -> dict[str, Any]:
     """
     coded = [{"code": code.value, "text": text} for code, text in limits.items() if text]
     return {"warning": join_search_warnings(limits) or None, "warnings": coded}
-
-
-def explain_unlogged_changes(criteria: SearchCriteria) -> str:
-    """Return hints for a binlog search that found nothing: which changes these criteria cannot find, such as those made
-    with sql_log_bin=0. Return "" if no hint applies.
-    """
-    reasons = []
-    if criteria.text and criteria.kind != CHANGE_KIND_DDL:
-        reasons.append(
-            "row events have no statement text unless the source logs it (binlog_rows_query_log_events, "
-            "binlog_annotate_row_events), so try --table and --kind without --statement"
-        )
-    if (criteria.has_table_condition or criteria.kind) and criteria.kind != CHANGE_KIND_DDL:
-        reasons.append("rows changed by a foreign key's cascade may not be logged, so try the parent table")
-        reasons.append(
-            "a statement that is logged as text does not name the tables that it changes through "
-            "a trigger, a function or a view"
-        )
-    if criteria.kind and criteria.kind != CHANGE_KIND_DDL:
-        reasons.append("TRUNCATE and DROP are of the kind ddl, so search for them with --kind ddl")
-    if any(table.schema.startswith("!") for table in criteria.tables):
-        reasons.append("in a table list, ! excludes only next to another pattern, as in '*.*,!DB.TABLE'")
-    if criteria.has_table_condition or criteria.kind or criteria.text:
-        reasons.append("nothing is logged with sql_log_bin=0")
-    return "; ".join(reasons)
 
 
 def format_missing_connection_id_warning(count: int) -> str:

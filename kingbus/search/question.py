@@ -19,11 +19,10 @@ from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.relay.served_rows import ReadableBinlog, ReadOnlyChannelState
 from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
 from kingbus.search.connections import find_files_after_restart
-from kingbus.search.criteria import FoundTransaction, SearchCriteria
+from kingbus.search.criteria import FoundTransaction, SearchCriteria, explain_unlogged_changes
 from kingbus.search.limits import (
     SearchWarningCode,
     SearchWarnings,
-    explain_unlogged_changes,
     format_long_statement_warning,
     format_missing_connection_id_warning,
 )

@@ -27,6 +27,7 @@ def test_survivor_keeps_its_log_beside_an_empty_cluster_and_can_be_recovered(tmp
     key = tmp_path / "key"
     ClusterKeyring.generate_random_key().store(key)
     settings = {"cluster-key-file": str(key), "reserve-data-size": "64MB", "segment-size": "16MB"}
+    settings["initial-cluster-quorum"] = "majority"
     # As in a bundle. In this mode the empty nodes have valid certificates from their start.
     tls = {"tls": {"peer": {"mode": "required"}}}
     with KingbusCluster(tmp_path / "nodes", settings={**settings, **tls}) as cluster:
