@@ -154,8 +154,6 @@ log-level: info
 #   version: ""
 #   ## Let replicas acknowledge. `false` behaves like a source without the plugin.
 #   semi-sync: true
-#   ## Accepted (0 to 64), and has no effect.
-#   workers: 0
 
 ## A list of up to 32 more sources, stored like `source` and `server`. Passwords come only from files.
 # channels:
@@ -256,8 +254,6 @@ apply-changes: false
 #     key: /etc/kingbus/server.key
 #     ## The authorities and revocation lists for client certificates, instead of the cluster's.
 #     ca: /etc/kingbus/clients.pem
-#     ## `true` is the same as `mode: required`.
-#     require: false
 #   ## TLS for the admin API and the metrics, with an `https` admin URL.
 #   admin:
 #     ## Your certificate for the host of `admin-url`, with its chain, instead of the cluster's.

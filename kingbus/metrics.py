@@ -293,14 +293,6 @@ DUMP_SEMI_SYNC_ACKS = _register_counter("kingbus_dump_semi_sync_acks_total", "Ac
 BINLOG_DUMPS_REFUSED_TOTAL = _register_counter(
     "kingbus_dump_refused_total", "Binlog dump requests of replicas that were refused with an error."
 )
-# These two metrics are always 0, because binlog dumps no longer run in worker processes. They are still exported so
-# that existing alert rules and dashboards keep working.
-_register_gauge(
-    "kingbus_dump_workers", "Always 0: binlog dumps no longer use worker processes. Kept for old dashboards."
-)
-_register_counter(
-    "kingbus_dump_worker_ends_total", "Always 0: binlog dumps no longer use worker processes. Kept for old dashboards."
-)
 OPEN_REPLICA_PORT_CONNECTIONS = _register_gauge("kingbus_server_connections", "Open replica-facing connections.")
 CONNECTIONS_REFUSED = _register_counter(
     "kingbus_connections_refused_total", "Connections refused because too many were open.", ("port",)

@@ -250,8 +250,6 @@ def _find_server_tls_problems(tls: ServerTls) -> Iterator[tuple[tuple[str, ...],
         missing, given = ("cert", "key") if tls.cert is None else ("key", "cert")
         message = f"is required with tls.server.{given}"
         yield ("tls",), ConfigProblem(key=f"tls.server.{missing}", message=message)
-    if tls.require and not tls.is_tls_allowed:
-        yield (("tls",), ConfigProblem(key="tls.server.require", message="contradicts mode: disabled"))
     if tls.ca is not None and not tls.is_tls_allowed:
         yield ("tls",), ConfigProblem(key="tls.server.ca", message="contradicts mode: disabled")
 

@@ -166,7 +166,6 @@ class ServerTls(_Model):
     cert: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
     key: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
     ca: Annotated[Path | None, BeforeValidator(read_optional_path)] = None
-    require: bool = False
 
     @property
     def is_tls_allowed(self) -> bool:
@@ -175,8 +174,8 @@ class ServerTls(_Model):
 
     @property
     def is_required(self) -> bool:
-        """Whether clients must use TLS, according to `mode` or to the older key `require`."""
-        return self.require or self.mode == "required"
+        """Whether clients must use TLS."""
+        return self.mode == "required"
 
 
 class AdminTls(_Model):
@@ -232,8 +231,6 @@ class ServerSection(_Model):
     advertise: Annotated[Address | None, BeforeValidator(read_advertised_address)] = None
     wait_for_catch_up: DurationSetting = 30.0
     version: Annotated[str, BeforeValidator(parse_scalar_as_text), Field(max_length=60)] = ""
-    # `server.workers` is obsolete and has no effect. The key is still accepted, so that old configuration files load.
-    workers: Annotated[IntegerSetting, Field(ge=0, le=64)] = 0
     semi_sync: bool = True
 
 
@@ -461,13 +458,6 @@ class Config(_Model):
         if address.is_loopback or not self.auth.allows_anonymous_access or self.auth.insecure:
             return address
         return Address(host="127.0.0.1", port=address.port)
-
-    def obsolete_setting_warnings(self) -> Iterator[str]:
-        """Yield a message for each obsolete key that the configuration still sets. Unlike `warnings`, these messages do
-        not appear in `kingbus status`.
-        """
-        if self.server is not None and self.server.workers:
-            yield "server.workers: has no effect, the node serves all replicas itself; remove it"
 
     def warnings(self) -> Iterator[str]:
         """Return a warning text for each setting that is valid but probably not intended."""

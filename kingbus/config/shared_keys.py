@@ -24,7 +24,7 @@ def digest_shared_keys(config: Config) -> dict[str, str]:
         # Each machine may mount a share elsewhere, and `archive/sharing.py` compares what the directories hold.
         "archive.to": archive and ("directory" if archive.location.directory else archive.to.rstrip("/")),
         "events.webhook": events and events.webhook,
-        "tls.server.mode": "required" if tls.is_required else tls.mode,
+        "tls.server.mode": tls.mode,
     }
     if archive is not None:
         values |= {

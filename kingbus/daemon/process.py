@@ -67,7 +67,7 @@ def main(options: NodeOptions) -> int:
         log.configure_logging(level=config.log_level, directory=config.log_dir)
     except OSError as error:
         raise StartRefusedError(f"log-dir {config.log_dir}: {error.strerror}") from error
-    for warning in (*config.warnings(), *config.obsolete_setting_warnings(), *options.credentials.warnings()):
+    for warning in (*config.warnings(), *options.credentials.warnings()):
         _log.warning(warning)
     stop, watch = ShutdownRequest(), EventLoopLatencyRecorder()
     with stop.handle_signals_outside_loop():

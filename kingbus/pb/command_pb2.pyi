@@ -1478,7 +1478,7 @@ Global___GuardFailure: _TypeAlias = GuardFailure  # noqa: Y015
 
 @_typing.final
 class Promotion(_message.Message):
-    """The replacement of the source by `source failover --promote` or a guard; see state/promotion.py."""
+    """The replacement of the source by `source failover --as` or a guard; see state/promotion.py."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -150,7 +150,7 @@ def _fail_over(site: GuardedSite, scene: str, delay: float) -> dict[str, float]:
         read = {each: _bytes_read(each) for each in sizes}
         began = time.monotonic()
         if scene == SWITCHOVER:
-            site.run("source", "failover", "--to", address_of(site.candidate), "--promote", ADMIN_USER)
+            site.run("source", "failover", "--to", address_of(site.candidate), "--as", ADMIN_USER)
         elif scene in MACHINE_SCENES:
             machine = site.machine_of(old)
             stack.callback(direct[0].abandon)

@@ -344,7 +344,7 @@ def record_instances(site: Site) -> None:
         server.wait_for_gtids(site.source.gtid_executed())
         site.run(f"instance add {address(server)} --as {servers.ADMIN_USER} {option}")
     site.source.execute("SET GLOBAL sql_mode = 'NO_ENGINE_SUBSTITUTION'")
-    site.run(f"source failover --to {address(promoted)} --promote {servers.ADMIN_USER}")
+    site.run(f"source failover --to {address(promoted)} --as {servers.ADMIN_USER}")
     site.source = promoted
     workload.small_transactions(promoted, 10)
     site.run(f"instance set {address(other)} --priority 7")

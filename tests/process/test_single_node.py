@@ -108,26 +108,6 @@ def test_source_and_listener_config_is_stored_only_at_first_start(node: KingbusN
     assert "hunter2" not in node.output()
 
 
-def test_server_workers_setting_is_accepted_with_a_no_effect_warning(node: KingbusNode) -> None:
-    """The log and `config check` say so; the node is not the worse for it."""
-    node.configure(server={"workers": 2})
-    node.start()
-    assert "server.workers: has no effect" in node.output()
-    assert not any("workers" in warning for warning in node.status()["warnings"])
-    assert _children(node) == []
-    samples = node.metrics()
-    assert samples["kingbus_dump_workers"] == samples["kingbus_dump_worker_ends_total"] == 0.0
-    assert node.stop() == 0
-    checked = node.command("config", "check", str(node.config_file))
-    assert checked.returncode == 0, checked.stderr
-    assert "server.workers: has no effect" in checked.stdout + checked.stderr
-
-
-def _children(node: KingbusNode) -> list[int]:
-    tasks = Path(f"/proc/{node.pid}/task").iterdir()
-    return [int(pid) for task in tasks for pid in (task / "children").read_text().split()]
-
-
 def test_a_wrong_cluster_key_is_refused_at_the_start(node: KingbusNode, tmp_path: Path) -> None:
     """With the file named, before anything listens."""
     right, wrong = tmp_path / "right.key", tmp_path / "wrong.key"

@@ -122,7 +122,7 @@ class Estate:
     # -- the command ------------------------------------------------------------------------
 
     def words(self, new: MySQLServer, *more: str, user: str = PROMOTER) -> list[str]:
-        return ["source", "failover", "--to", f"{new.host}:{new.port}", "--promote", user, *more]
+        return ["source", "failover", "--to", f"{new.host}:{new.port}", "--as", user, *more]
 
     def environment(self) -> dict[str, str]:
         admin = self.cluster.running[0].admin_url

@@ -49,7 +49,6 @@ def check(
     credentials, _ = read_credentials(found, os.environ)
     doubts = (
         found.warnings(),
-        found.obsolete_setting_warnings(),
         credentials.warnings(),
         find_user_file_warnings(found),
         find_machine_specific_warnings(found, joins=join),

@@ -126,7 +126,6 @@ def failover(
             "source read-only, and the new one detached and writable, with semi-sync as it was.",
         ),
     ] = None,
-    promote: Annotated[str | None, typer.Option("--promote", metavar="USER", help="The same as --as.")] = None,
     target_password_file: Annotated[
         Path | None,
         typer.Option("--target-password-file", help="File with the password for --as (or KINGBUS_TARGET_PASSWORD)."),
@@ -231,23 +230,18 @@ def failover(
         accept_loss=accept_loss,
         accept_unproven_history=accept_unproven,
     )
-    if user is not None and promote not in {None, user}:
-        raise UsageError("--as and --promote name different users")
-    option, promote = ("--promote", promote) if user is None else ("--as", user)
-    if promote is None and (target_password_file is not None or listener):
+    if user is None and (target_password_file is not None or listener):
         raise UsageError("--target-password-file and --listener need --as")
-    if promote is not None and at:
-        raise UsageError(f"--at is for a relay without GTIDs, and {option} needs them")
-    if promote is None and (kill_after or accept_settings):
+    if user is not None and at:
+        raise UsageError("--at is for a relay without GTIDs, and --as needs them")
+    if user is None and (kill_after or accept_settings):
         raise UsageError("--kill-after and --accept-settings need --as")
-    if attach and not seconds and promote is None:
+    if attach and not seconds and user is None:
         raise UsageError("--attach needs --wait")
     options = None
-    if promote is not None:
+    if user is not None:
         seconds = seconds if wait else DEFAULT_PROMOTE_WAIT_SECONDS
-        options = _build_promotion_options(
-            request, option, promote, target_password_file, listener or [], attach, seconds
-        )
+        options = _build_promotion_options(request, user, target_password_file, listener or [], attach, seconds)
         if kill_after:
             options = replace(options, kill_after_seconds=parse_duration_option("--kill-after", kill_after))
     with ExitStack() as stack:
@@ -331,17 +325,11 @@ def _look_before_switch(
 
 
 def _build_promotion_options(
-    request: FailoverRequest,
-    option: str,
-    user: str,
-    file: Path | None,
-    listeners: list[str],
-    attach: str,
-    seconds: float,
+    request: FailoverRequest, user: str, file: Path | None, listeners: list[str], attach: str, seconds: float
 ) -> PromotionOptions:
     if not request.candidate_address:
         raise UsageError(
-            f"{option} needs --to, so that repeating the command promotes the same server",
+            "--as needs --to, so that repeating the command promotes the same server",
             hint="kingbus source candidates",
         )
     from kingbus.procedures.promotion.runner import PromotionOptions
@@ -349,7 +337,7 @@ def _build_promotion_options(
     to = str(parse_address_option("--to", request.candidate_address))
     return PromotionOptions(
         failover_request=replace(request, candidate_address=to),
-        account=build_operator_account(option, user, file, servers=[to]),
+        account=build_operator_account("--as", user, file, servers=[to]),
         timeout_seconds=seconds,
         relay_addresses=[parse_address_option("--listener", each) for each in listeners],
         attach_hook=(lambda: _run_attach_command(attach, to)) if attach else None,

@@ -231,7 +231,7 @@ class Drill:
         old.kill9()
         done = run_kingbus(
             *("source", "failover", "--to", failover.address(new)),
-            *("--promote", servers.ADMIN_USER, "--wait", "120s"),
+            *("--as", servers.ADMIN_USER, "--wait", "120s"),
             environment={
                 "KINGBUS_ADMIN": self._cluster.leader().admin_url,
                 "KINGBUS_TARGET_PASSWORD": servers.ADMIN_PASSWORD,

@@ -202,7 +202,7 @@ class Scene:
     def _start_cluster(self) -> KingbusCluster:
         cert, key = certificate(self.directory)
         cluster = KingbusCluster(self.directory / "cluster")
-        tls = {"server": {"cert": str(cert), "key": str(key), "require": True}}
+        tls = {"server": {"cert": str(cert), "key": str(key), "mode": "required"}}
         cluster.nodes[2].configure(tls=tls)
         self.world.started.append(cluster)
         cluster.start()

@@ -12,7 +12,7 @@ leader after each. A seed always means the same steps, but their timing varies.
 
 * kill, restart: of the primary or a standby; a restart also of all nodes
 * freeze: the primary stands still for 0.5 or 5 s
-* switchover, failover: by `source failover --promote`, by the manual's steps, or by a tool that
+* switchover, failover: by `source failover --as`, by the manual's steps, or by a tool that
   tells the relay nothing; a hasty tool does not let the standby catch up. The lost primary was
   killed or frozen. It stays away, becomes a standby, or returns writable, perhaps with an
   application that still writes there

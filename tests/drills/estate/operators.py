@@ -82,7 +82,7 @@ class Operator:
         False if the server has errant transactions, and the operator would rather take another.
         """
         estate = self._estate
-        options = ["--promote", ADMIN_USER, "--wait", "10s"] if promotes else ["--wait", "2s"]
+        options = ["--as", ADMIN_USER, "--wait", "10s"] if promotes else ["--wait", "2s"]
         deadline = time.monotonic() + _FAILOVER_SECONDS
         while (done := estate.kingbus("source", "failover", "--to", new.address, *options)).returncode:
             told = done.stdout + done.stderr

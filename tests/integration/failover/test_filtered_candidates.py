@@ -50,7 +50,7 @@ def test_a_filtered_replica_can_never_become_the_source(world: World, name: str,
     source.execute("CREATE DATABASE shop")
     attach("part", run("user create part --role replication --tables shop.* --accept-cascades").strip())
     assert second not in run("source candidates --json")
-    assert REFUSAL in run(f"source failover --to {second} --promote {ADMIN_USER}", fails=True)
+    assert REFUSAL in run(f"source failover --to {second} --as {ADMIN_USER}", fails=True)
     assert source.value("SELECT @@read_only") in {0, "OFF"}
 
     replica.stop_replica()
@@ -74,7 +74,7 @@ def test_a_filtered_replica_can_never_become_the_source(world: World, name: str,
     source.execute("CREATE DATABASE crm")
     attach(LISTENER_USER, LISTENER_PASSWORD)
     run(listed["hint"].rpartition("kingbus ")[2])
-    run(f"source failover --to {second} --promote {ADMIN_USER}")
+    run(f"source failover --to {second} --as {ADMIN_USER}")
 
 
 @thorough

@@ -1,4 +1,4 @@
-"""`source failover --promote`: one command replaces the source, and no confirmed commit is lost."""
+"""`source failover --as`: one command replaces the source, and no confirmed commit is lost."""
 
 import contextlib
 import os

@@ -112,7 +112,7 @@ def test_suggested_settings_and_grants_make_servers_pass_the_readiness_check(wor
     source.execute("CREATE DATABASE shop")
     source.kill9()
     assert "relay" in unready(cluster)
-    promoted = command(cluster, "source", "failover", "--to", address(standby), "--promote", DBA)
+    promoted = command(cluster, "source", "failover", "--to", address(standby), "--as", DBA)
     assert promoted.returncode == 0, promoted
 
 

@@ -65,6 +65,6 @@ def test_every_command_that_sees_a_filter_marks_the_replica_as_suspect(world: Wo
     replica.wait_for_gtids(source.gtid_executed())
     run("doctor", *login)
     ignore("")
-    refused = run("source", "failover", "--to", address(replica), "--promote", ADMIN_USER)
+    refused = run("source", "failover", "--to", address(replica), "--as", ADMIN_USER)
     assert (refused.returncode, "shop.orders" in refused.stderr) == (1, True), refused
     source.execute("INSERT INTO shop.orders VALUES (2)")

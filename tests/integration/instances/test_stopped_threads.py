@@ -31,7 +31,7 @@ def test_failed_promotion_rejoin_and_add_leave_stopped_connections_stopped(world
             assert (row["Slave_IO_Running"], row["Slave_SQL_Running"]) == ("No", "No"), done
         replica.execute("RESET SLAVE")  # Forget the error, so that the next command tries again.
 
-    fails(f"source failover --to {address(replica)} --promote")
+    fails(f"source failover --to {address(replica)} --as")
     fails(f"source rejoin {address(replica)} --as")
     replica.execute(
         f"CHANGE MASTER 'spare' TO MASTER_HOST='127.0.0.1', MASTER_PORT={world.proxy(source).port},"

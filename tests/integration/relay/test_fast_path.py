@@ -69,7 +69,7 @@ def test_commit_fast_path_is_used_with_encryption_tls_channels_and_a_member_down
     cluster = world.cluster(
         cluster_key_file=str(key_file),
         at_rest={"compress": "zstd", "encrypt": "cluster-key"},
-        tls={"server": {"cert": str(cert), "key": str(key), "require": True}},
+        tls={"server": {"cert": str(cert), "key": str(key), "mode": "required"}},
     )
     channel = NamedChannel(cluster, "two")
     channel.add()

@@ -42,7 +42,7 @@ def test_every_binlog_event_type_reaches_a_replica_with_and_without_tls_and_comp
     Both connections are compressed, or none is; where TLS is required nobody comes in without.
     """
     cert, key = certificate(world.directory)
-    section = {"server": {"cert": str(cert), "key": str(key), "require": True}} if tls else {}
+    section = {"server": {"cert": str(cert), "key": str(key), "mode": "required"}} if tls else {}
     source = world.server(modern, "source", server_id=1, extra=["local_infile=ON"])
     cluster = world.cluster(count=1, tls=section)
     cluster.start_receiver(source, compression=compression)

@@ -292,7 +292,7 @@ def test_a_compressed_replica_is_not_offered_semi_sync(world: World, tls: bool) 
     """It replicates all the same, and believes in no semi-sync; its neighbour has it and says how far it is."""
     spelling = new_names()
     cert, key = certificate(world.directory)
-    section = {"server": {"cert": str(cert), "key": str(key), "require": True}} if tls else {}
+    section = {"server": {"cert": str(cert), "key": str(key), "mode": "required"}} if tls else {}
     source, cluster = begin(world, spelling, count=1, tls=section)
     node = cluster.nodes[0]
     plain, compressed = (

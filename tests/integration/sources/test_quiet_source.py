@@ -19,7 +19,7 @@ def fail_over(scene: Scene, new: MySQLServer) -> tuple[str, int]:
     """Returns the position that a session is then told."""
     (file := scene.node.directory / "admin").touch(mode=0o600)
     file.write_text(ADMIN_PASSWORD)
-    promote = "--promote", ADMIN_USER, "--target-password-file", str(file)
+    promote = "--as", ADMIN_USER, "--target-password-file", str(file)
     scene.command("source", "failover", "--to", f"{new.host}:{new.port}", *promote)
 
     def told() -> Any:

@@ -211,7 +211,7 @@ def test_relay_keeps_one_server_identity_for_clients_across_a_source_failover(wo
             second.wait_for_gtids(first.gtid_executed())
             (file := world.directory / "admin").touch(mode=0o600)
             file.write_text(ADMIN_PASSWORD)
-            promote = "--promote", ADMIN_USER, "--target-password-file", str(file)
+            promote = "--as", ADMIN_USER, "--target-password-file", str(file)
             scene.command("source", "failover", "--to", f"{second.host}:{second.port}", *promote)
         source.execute("INSERT INTO shop.t VALUES (%s, 'new')", 10 + source.server_id)
         source.execute("FLUSH BINARY LOGS")

@@ -140,7 +140,6 @@ def test_the_listeners_certificate_is_loaded_with_its_key_and_validated(tmp_path
 @pytest.mark.parametrize(
     ("settings", "key"),
     [
-        ({"mode": "disabled", "require": True}, "tls.server.require"),
         ({"mode": "maybe"}, "tls.server.mode"),
         ({"key": "x"}, "tls.server.cert"),
     ],

@@ -38,7 +38,6 @@ def test_the_odd_member_is_named_with_the_keys_and_the_others() -> None:
         ("retain: {for: 1d, replicas-for: 24h}", "retain: {for: 24h}"),
         ("archive: {to: /a/}", "archive: {to: 'file:///a', open-every: 30s}"),
         ("archive: {to: /mnt/share}", "archive: {to: /net/filer/share}"),
-        ("tls: {server: {require: true}}", "tls: {server: {mode: required}}"),
         (EVERYTHING, EVERYTHING.replace("/k", "/other")),
         ("", "log-level: debug\nreserve-data-size: 50GB\nat-rest: {compress: zstd}\nelection-timeout: 2s"),
     ],

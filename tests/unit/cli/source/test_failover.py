@@ -163,9 +163,7 @@ def test_failover_hook_waits_until_the_relay_replicates_from_the_new_source(
     assert "promoted" not in told
 
 
-@pytest.mark.parametrize(
-    "words", [["--promote", "ana"], ["--to", "h:2", "--promote", ""], ["--to", "h:x", "--promote", "ana"]]
-)
+@pytest.mark.parametrize("words", [["--as", "ana"], ["--to", "h:2", "--as", ""], ["--to", "h:x", "--as", "ana"]])
 def test_failover_with_incomplete_promotion_options_exits_with_a_usage_error(api: RunningApi, words: list[str]) -> None:
     assert run_cli_command(["source", "failover", *words]) == 2
     assert first(api) == "h:1"

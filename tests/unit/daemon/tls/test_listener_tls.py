@@ -63,7 +63,6 @@ def tls_of(settings, credentials, *listeners, issuer=None) -> ReplicaPortTlsMana
     ("settings", "offered", "required"),
     [
         ({}, True, False),
-        ({"mode": "preferred", "require": True}, True, True),
         ({"mode": "required"}, True, True),
         ({"mode": "disabled"}, False, False),
     ],

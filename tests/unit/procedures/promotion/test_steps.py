@@ -1,4 +1,4 @@
-"""The next step of `source failover --promote`, for what relay and servers report."""
+"""The next step of `source failover --as`, for what relay and servers report."""
 
 from dataclasses import replace
 from functools import partial
