@@ -78,19 +78,14 @@ def advise_without_gap(*, relay: str, leave_out: str) -> str:
     return ". ".join(f"{condition}: {command}" for condition, command in offers.items() if command)
 
 
-def advise_on_missing_statement(command: str) -> str:
-    """Give the steps around `command`, which goes on at a server whose other columns no relayed statement explains."""
-    return (
-        "Wait until each reader has all that the relay has. Then make the same change of columns at each replica, stop "
-        f"the connectors that track the schema, and go on: {command}. Afterwards start those connectors so that they "
-        "read the schema anew"
-    )
+def advise_on_other_columns(lead: str, command: str = "") -> str:
+    """Say what readers need if they get no statement for a change of columns. `lead` says when that applies.
 
-
-def advise_on_other_columns(lead: str) -> str:
-    """Say what readers need if they get no statement for a change of columns. `lead` says when that applies."""
+    `command` goes on at a server whose other columns no relayed statement explains, unless the advice has named it.
+    """
+    go_on = f". Then go on: {command}" if command else ""
     return (
         f"{lead}, wait until each reader has all that the relay has, make the same change of columns at each replica, "
-        "and stop the connectors that track the schema. Afterwards start those connectors so that they read the "
-        "schema anew"
+        f"and stop the connectors that track the schema{go_on}. Afterwards start those connectors so that they read "
+        "the schema anew"
     )

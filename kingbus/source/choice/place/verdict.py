@@ -22,7 +22,6 @@ from kingbus.source.choice.place.unread import UnreadChanges
 from kingbus.source.choice.weighing import (
     advise_gap,
     advise_on_additions,
-    advise_on_missing_statement,
     advise_on_other_columns,
     advise_without_gap,
     are_at_end,
@@ -500,8 +499,8 @@ class _Judge:
             f"the relay's place at {self._address} is {self._name(end)}, but that server has other columns in "
             f"{tables}. The statement that changed these columns was not logged there, or has been purged, so readers "
             "cannot get it",
-            f"{advise_gap(self._list_gap_commands(end))}. Or keep the readers as follows. "
-            + advise_on_missing_statement(f"`{self._command(errant_from=self._name(end))}`"),
+            f"{advise_gap(self._list_gap_commands(end))}. "
+            + advise_on_other_columns("To keep the readers instead", f"`{self._command(errant_from=self._name(end))}`"),
         )
 
     def _refuse_unreadable(self) -> PlaceVerdict:

@@ -24,7 +24,7 @@ from kingbus.source.choice.rules.remedies import (
     seed_command,
 )
 from kingbus.source.choice.waived import find_lost_waived_gtids
-from kingbus.source.choice.weighing import advise_on_missing_statement
+from kingbus.source.choice.weighing import advise_on_other_columns
 from kingbus.texts import escape_and_truncate
 
 
@@ -139,8 +139,8 @@ def _check_other_columns(case: CandidateSourceServer) -> SourceRuleExplanation |
         cause = "the statement was not found among the transactions that readers will get"
     return SourceRuleExplanation(
         f"{case.address} has other columns in {name_tables_with_differences(case.other_columns)}, and {cause}",
-        f"{advise_safe_way(case)}. These steps keep the readers instead. "
-        + advise_on_missing_statement(advise_accepting_unproven(case)),
+        f"{advise_safe_way(case)}. "
+        + advise_on_other_columns("To keep the readers instead", advise_accepting_unproven(case)),
     )
 
 
