@@ -1,7 +1,6 @@
 """The table of decisions in source-decision.md; the rest of that page is written by hand."""
 
 from kingbus.source.choice.codes import SourceDecisionCode
-from kingbus.source.choice.decision import DECISION_TABLE_ROWS
 from scripts.reference.markdown import line, table, with_generated
 
 _CHAPTERS = {
@@ -14,7 +13,7 @@ _CHAPTERS = {
 
 def with_table(page: str) -> str:
     """The page with the present table after its marker."""
-    rows = [(_linked(row.code), row.action, line(row.description)) for row in DECISION_TABLE_ROWS]
+    rows = [(_linked(code), code.action, line(code.description)) for code in SourceDecisionCode]
     return with_generated(page, {"Decisions": table(("code", "action", "the server"), rows)})
 
 

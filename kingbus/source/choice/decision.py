@@ -3,19 +3,19 @@ does no I/O.
 
 `decide_source_action` takes the relay's stored state, the server's reported state and the reason for asking. The first
 matching rule in `SOURCE_DECISION_RULES` gives the answer. Replication, source monitoring and the commands
-`source check`, `start`, `candidates` and `failover` all use this module. The table in docs/reference/source-decision.md
-is generated from `DECISION_TABLE_ROWS`.
+`source check`, `start`, `candidates` and `failover` all use this module. The module `codes` says what each
+answer means.
 """
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import HistoryDiffers
-from kingbus.problems import Effect, ProblemCode
+from kingbus.problems import Effect
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
-from kingbus.source.choice.codes import SourceDecisionCode
+from kingbus.source.choice.codes import SourceDecisionAction, SourceDecisionCode
 from kingbus.source.choice.differences import find_possibly_errant_gtids
 from kingbus.source.choice.inputs import CandidateServerReport, RelaySourceState, SourceDecisionContext
 from kingbus.source.choice.rules.case import CandidateSourceServer, SourceRuleExplanation
@@ -50,36 +50,6 @@ from kingbus.state.choice import (
     select_gtids_written_by,
 )
 from kingbus.texts import remove_backticks
-
-SourceDecisionAction: TypeAlias = Literal["continue", "change", "wait", "stop"]
-"""What the relay does about a database server: `continue` replicating from it, `change` the source to it, `wait` for a
-condition that may clear by itself, or `stop` until an operator acts.
-"""
-
-DIVERGENCE_PROBLEM_CODES: Final = {
-    SourceDecisionCode.SECOND_WRITER: ProblemCode.SECOND_WRITER,
-    SourceDecisionCode.STRANDED: ProblemCode.STRANDED,
-    SourceDecisionCode.AHEAD: ProblemCode.AHEAD,
-    SourceDecisionCode.GAP: ProblemCode.GAP,
-    SourceDecisionCode.ERRANT: ProblemCode.ERRANT,
-    SourceDecisionCode.STRAY: ProblemCode.STRAY,
-    SourceDecisionCode.ABANDONED: ProblemCode.ABANDONED,
-    SourceDecisionCode.UNPROVEN: ProblemCode.UNPROVEN,
-} | dict.fromkeys(
-    (
-        SourceDecisionCode.LOST,
-        SourceDecisionCode.DIFFERS,
-        SourceDecisionCode.ON_RECORD,
-        SourceDecisionCode.LACKS_WAIVED,
-    ),
-    ProblemCode.HISTORY_DIFFERS,
-)
-"""Maps each decision code that means that a server's transactions have diverged from the relay's to the problem code
-shown by `kingbus status` (see `ProblemCode`).
-
-`lost` and `differs` share the code of `on-record`, because they turn into `on-record` once the divergence is stored.
-`elsewhere` is absent because it only makes a failover command fail.
-"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -131,7 +101,7 @@ class SourceDecision:
     @property
     def is_divergence(self) -> bool:
         """Whether the server and the relay have different transactions, so that an operator must decide."""
-        return self.code in DIVERGENCE_PROBLEM_CODES
+        return bool(self.code.problem)
 
     @property
     def awaits_comparison(self) -> bool:
@@ -142,36 +112,6 @@ class SourceDecision:
         return self.action in {"continue", "change"}
 
 
-class DecisionTableRow(NamedTuple):
-    """One row of the manual's table of reasons why the relay does or does not replicate from a server. `description`
-    completes the sentence "The server ...".
-    """
-
-    code: SourceDecisionCode
-    action: SourceDecisionAction
-    description: str
-
-
-class SourceDecisionRule(NamedTuple):
-    """One rule for deciding whether the relay may replicate from a server. If `check` returns a
-    `SourceRuleExplanation`, the rule's `code` and `action` are the decision.
-    """
-
-    code: SourceDecisionCode
-    action: SourceDecisionAction
-    check: Callable[[CandidateSourceServer], SourceRuleExplanation | None]
-    description: str
-
-
-_UNREACHABLE_DECISION_ROW: Final = DecisionTableRow(SourceDecisionCode.UNREACHABLE, "wait", "does not answer")
-
-_REFUSED_DECISION_ROW: Final = DecisionTableRow(
-    SourceDecisionCode.REFUSED,
-    "stop",
-    "refuses the login or the replication privilege, or cannot work with the relay's configuration",
-)
-
-
 def decide_source_action(
     known: RelaySourceState, report: CandidateServerReport, context: SourceDecisionContext
 ) -> SourceDecision:
@@ -180,18 +120,15 @@ def decide_source_action(
     """
     failure = report.failure
     if failure is not None:
-        code, action, _ = (
-            _UNREACHABLE_DECISION_ROW if isinstance(failure, SourceUnreachableError) else _REFUSED_DECISION_ROW
-        )
+        is_unreachable = isinstance(failure, SourceUnreachableError)
+        code = SourceDecisionCode.UNREACHABLE if is_unreachable else SourceDecisionCode.REFUSED
         problem = failure.problem if isinstance(failure, SourceRefusedError) else ""
-        return SourceDecision(action=action, code=code, text=str(failure), advice=failure.hint, problem=problem)
+        return SourceDecision(action=code.action, code=code, text=str(failure), advice=failure.hint, problem=problem)
     assert report.info is not None
     case = CandidateSourceServer(known, report, report.info, context)
-    for rule in SOURCE_DECISION_RULES:
-        found = rule.check(case)
-        if found is not None:
-            problem = DIVERGENCE_PROBLEM_CODES.get(rule.code, "")
-            return SourceDecision(action=rule.action, code=rule.code, problem=problem, **found._asdict())
+    for code, check in SOURCE_DECISION_RULES.items():
+        if (found := check(case)) is not None:
+            return SourceDecision(action=code.action, code=code, problem=code.problem, **found._asdict())
     raise AssertionError("no source decision rule matched, although the last rule must match every server")
 
 
@@ -215,179 +152,37 @@ def _accept_current_source(_case: CandidateSourceServer) -> SourceRuleExplanatio
     return SourceRuleExplanation()
 
 
-SOURCE_DECISION_RULES: Final = (
-    SourceDecisionRule(
-        SourceDecisionCode.UNFIT,
-        "stop",
-        check_blocking_settings,
-        "has the wrong flavor (MySQL or MariaDB), no binary log, no GTIDs, or the relay's own server id or UUID",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.CUT_OFF,
-        "wait",
-        check_left_replication_group,
-        "is currently not an active member of its replication group or Galera cluster",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.LOOP,
-        "wait",
-        check_replication_loop,
-        "is the source, but now replicates from the relay, which would form a loop",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.SECOND_WRITER,
-        "stop",
-        check_second_writable_primary,
-        "is not the source, but is writable and has committed transactions that the relay will not get",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.STRANDED,
-        "stop",
-        check_unreplicated_commits,
-        "is a read-only former source, and has transactions that the relay will not get",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.FILTERED,
-        "stop",
-        check_table_filtered_replica,
-        "has replicated only some tables (`--tables`), and `kingbus source reseeded UUID` has not been run for it",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.AHEAD,
-        "stop",
-        check_ahead_of_source,
-        "receives transactions that the relay's read-only source does not receive",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.RETIRED,
-        "wait",
-        check_is_replaced_former_source,
-        "is a former source, and shows no sign of having been promoted again",
-    ),
-    SourceDecisionRule(SourceDecisionCode.STANDBY, "wait", check_unpromoted_standby, "has no claim"),
-    SourceDecisionRule(
-        SourceDecisionCode.OTHER_SERVER,
-        "wait",
-        check_place_is_unknown,
-        "does not continue the log of a relay without GTIDs, which has not found its place there yet",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.NO_PLACE,
-        "stop",
-        check_place_is_refused,
-        "has no proven place for a relay without GTIDs, or has earlier changes that need a decision",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.ON_RECORD,
-        "stop",
-        check_recorded_divergence,
-        "was found earlier to have transactions that diverge from the relay's",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.GAP,
-        "stop",
-        check_purged_gtid_gap,
-        "has purged binlog files with transactions that the relay lacks",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.ERRANT,
-        "stop",
-        check_errant_transactions,
-        "would become the new source, but has errant transactions, purged or other than harmless",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.ELSEWHERE,
-        "stop",
-        check_other_candidate_is_ahead,
-        "lacks transactions of the unreachable old source that another configured server has",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.UNDRAINED,
-        "wait",
-        check_old_source_is_ahead,
-        "would replace a running source that has unrelayed transactions or still takes writes",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.STRAY,
-        "stop",
-        check_unrecoverable_gtids,
-        "lacks transactions that the relay has, and will not get them because it is promoted or has skipped them",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.LAGGING,
-        "wait",
-        check_lagging_behind_relay,
-        "lacks transactions that the relay has, but may still catch up",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.UNCOMPARED,
-        "wait",
-        check_history_comparison_pending,
-        "has not yet sent its last transactions for comparison with the relay's",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.LOST,
-        "stop",
-        check_lost_transactions,
-        "has lost transactions that it wrote itself, or has reused the GTID numbers of missing ones",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.DIFFERS,
-        "stop",
-        check_reused_gtids,
-        "has other transactions, or empty ones, under GTIDs that the relay has stored or waived",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.LACKS_WAIVED,
-        "stop",
-        check_lost_waived_gtids,
-        "lacks waived GTIDs of its own, so that it would use them again",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.ABANDONED,
-        "stop",
-        check_abandoned_transaction,
-        "still has a transaction that was accepted as lost, whose GTID the replicas have with other content",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.UNPROVEN,
-        "stop",
-        check_comparison_refused,
-        "refuses to send a transaction that must be compared with the relay's copy, has other columns in it, or has "
-        "changes from before `gtid_mode=ON`",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.PEER,
-        "change",
-        _make_automatic_switch_rule(REASON_EQUIVALENT_PEER),
-        "is equivalent to the source, for example a member of the same replication group",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.MOVED,
-        "change",
-        _make_automatic_switch_rule(REASON_ADDRESS_REASSIGNED),
-        "now answers at the source's address, in place of the previous server",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.PROMOTED,
-        "change",
-        _make_automatic_switch_rule(REASON_SERVER_PROMOTED),
-        "has been promoted to primary in place of the source",
-    ),
-    SourceDecisionRule(
-        SourceDecisionCode.FAILOVER, "change", _accept_failover_target, "is named by an operator as the failover target"
-    ),
-    SourceDecisionRule(SourceDecisionCode.SOURCE, "continue", _accept_current_source, "is the source"),
-)
+SOURCE_DECISION_RULES: Final = {
+    SourceDecisionCode.UNFIT: check_blocking_settings,
+    SourceDecisionCode.CUT_OFF: check_left_replication_group,
+    SourceDecisionCode.LOOP: check_replication_loop,
+    SourceDecisionCode.SECOND_WRITER: check_second_writable_primary,
+    SourceDecisionCode.STRANDED: check_unreplicated_commits,
+    SourceDecisionCode.FILTERED: check_table_filtered_replica,
+    SourceDecisionCode.AHEAD: check_ahead_of_source,
+    SourceDecisionCode.RETIRED: check_is_replaced_former_source,
+    SourceDecisionCode.STANDBY: check_unpromoted_standby,
+    SourceDecisionCode.OTHER_SERVER: check_place_is_unknown,
+    SourceDecisionCode.NO_PLACE: check_place_is_refused,
+    SourceDecisionCode.ON_RECORD: check_recorded_divergence,
+    SourceDecisionCode.GAP: check_purged_gtid_gap,
+    SourceDecisionCode.ERRANT: check_errant_transactions,
+    SourceDecisionCode.ELSEWHERE: check_other_candidate_is_ahead,
+    SourceDecisionCode.UNDRAINED: check_old_source_is_ahead,
+    SourceDecisionCode.STRAY: check_unrecoverable_gtids,
+    SourceDecisionCode.LAGGING: check_lagging_behind_relay,
+    SourceDecisionCode.UNCOMPARED: check_history_comparison_pending,
+    SourceDecisionCode.LOST: check_lost_transactions,
+    SourceDecisionCode.DIFFERS: check_reused_gtids,
+    SourceDecisionCode.LACKS_WAIVED: check_lost_waived_gtids,
+    SourceDecisionCode.ABANDONED: check_abandoned_transaction,
+    SourceDecisionCode.UNPROVEN: check_comparison_refused,
+    SourceDecisionCode.PEER: _make_automatic_switch_rule(REASON_EQUIVALENT_PEER),
+    SourceDecisionCode.MOVED: _make_automatic_switch_rule(REASON_ADDRESS_REASSIGNED),
+    SourceDecisionCode.PROMOTED: _make_automatic_switch_rule(REASON_SERVER_PROMOTED),
+    SourceDecisionCode.FAILOVER: _accept_failover_target,
+    SourceDecisionCode.SOURCE: _accept_current_source,
+}
 """The rules that decide whether the relay may replicate from a reachable server. They are tried in order, and the first
-match wins.
-"""
-
-DECISION_TABLE_ROWS: Final = (
-    _UNREACHABLE_DECISION_ROW,
-    _REFUSED_DECISION_ROW,
-    *(DecisionTableRow(rule.code, rule.action, rule.description) for rule in SOURCE_DECISION_RULES),
-)
-"""Every reason for which the relay does or does not replicate from a server, in order of precedence. The table in
-docs/reference/source-decision.md is generated from these rows.
+match wins: if a check returns a `SourceRuleExplanation`, its code and that code's action are the decision.
 """

@@ -22,7 +22,7 @@ from kingbus.health.status_rows import build_replica_table_rows
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.health.verdict import derive_cluster_verdict
 from kingbus.problems import Need, ProblemCode
-from kingbus.source.choice.decision import DIVERGENCE_PROBLEM_CODES, SOURCE_DECISION_RULES
+from kingbus.source.choice.decision import SOURCE_DECISION_RULES
 from tests.support.admin.running_api import RunningApi
 from tests.support.health.replicas import seen
 from tests.support.health.reports import NOW, Captured, Facts, Fault, away, dead, member, pulling, refused
@@ -59,9 +59,9 @@ def test_every_command_in_a_suggested_action_gets_the_channel_and_admin_options(
 
 
 def test_every_raised_problem_code_is_in_the_problem_table() -> None:
-    stops = {each.code for each in SOURCE_DECISION_RULES if each.action == "stop"}
-    assert stops - DIVERGENCE_PROBLEM_CODES.keys() == {"unfit", "no-place", "filtered", "elsewhere"}
-    raised = set(DIVERGENCE_PROBLEM_CODES.values())
+    stops = {code for code in SOURCE_DECISION_RULES if code.action == "stop" and not code.problem}
+    assert stops == {"unfit", "no-place", "filtered", "elsewhere"}
+    raised = {code.problem for code in SOURCE_DECISION_RULES if code.problem}
     for path in Path(kingbus.__file__).parent.rglob("*.py"):
         if "Problem(" in (text := path.read_text()):
             for call in ast.walk(ast.parse(text)):

@@ -15,7 +15,7 @@ from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.servers.group import ReplicationGroup
 from kingbus.servers.server_info import SourceInfo
 from kingbus.source.choice.codes import SourceDecisionCode
-from kingbus.source.choice.decision import DECISION_TABLE_ROWS, SourceDecision, decide_source_action
+from kingbus.source.choice.decision import SOURCE_DECISION_RULES, SourceDecision, decide_source_action
 from kingbus.source.choice.differences import find_missing_gtids, find_possibly_errant_gtids
 from kingbus.source.choice.flavors.mariadb import include_unlogged_applied_gtids
 from kingbus.source.choice.inputs import (
@@ -137,10 +137,10 @@ def test_filtered_client_with_the_sources_server_uuid_does_not_stop_the_receiver
 
 
 def test_source_choice_table_has_exactly_one_row_per_decision_code() -> None:
-    assert [row.code for row in DECISION_TABLE_ROWS] == list(SourceDecisionCode)
+    assert ["unreachable", "refused", *SOURCE_DECISION_RULES] == list(SourceDecisionCode)
 
 
-@pytest.mark.parametrize(("code", "action"), [(row.code.value, row.action) for row in DECISION_TABLE_ROWS])
+@pytest.mark.parametrize(("code", "action"), [(code.value, code.action) for code in SourceDecisionCode])
 def test_each_source_choice_rule_gives_the_expected_action_for_its_example(code: str, action: str) -> None:
     decision = EXAMPLES[code]()
     assert (decision.code, decision.action) == (code, action)
