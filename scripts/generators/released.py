@@ -1,11 +1,11 @@
-"""Record the public names of this commit in tests/data/released; later versions must keep them."""
+"""Record the public names of this commit in tests/data/released, in place of the last release's."""
 
 import argparse
 import subprocess
 from collections.abc import Sequence
 
 from scripts.runner import environment
-from tests.support.public_names import RELEASED, public_names
+from tests.support.public_names import RELEASED, command_fields, public_names
 
 
 def git(*words: str) -> str:
@@ -21,7 +21,11 @@ def clean_commit(parser: argparse.ArgumentParser) -> str:
 
 def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     parser.parse_args(words)
-    path = RELEASED / f"{clean_commit(parser)[:8]}.txt"
-    path.write_text("".join(f"{name}\n" for name in sorted(public_names())), encoding="utf-8")
-    print(path.relative_to(environment.ROOT))
+    commit = clean_commit(parser)[:8]
+    for earlier in list(RELEASED.iterdir()):
+        earlier.unlink()
+    for suffix, names in (("txt", public_names()), ("fields", set(command_fields()))):
+        path = RELEASED / f"{commit}.{suffix}"
+        path.write_text("".join(f"{name}\n" for name in sorted(names)), encoding="utf-8")
+        print(path.relative_to(environment.ROOT))
     return 0

@@ -172,7 +172,6 @@ DRILLS = (
         for names in ("healthy", "first-silent", "all-silent")
     ),
     _drill("leader-kills", "leader-kills", 45),
-    _drill("leader-kills-released", "leader-kills --released --kills 10", 30, _HISTORY),
     _drill("lost-cluster", "lost-cluster", 45),
     _drill("lost-cluster-encrypted", "lost-cluster --encrypt --times 3", 30),
     *(
@@ -183,10 +182,10 @@ DRILLS = (
     _drill("members-kills", "members --kills", 45),
     _drill("primary", "primary --jobs 2", 120, *_JAVA),
     _drill("problem-managed", "problem --managed", 120, _NETWORKS, _MOUNTS, _HISTORY),
-    _drill("recovery", "recovery --jobs 2", 60, _HISTORY, fetches=_TOOLKIT),
+    _drill("recovery", "recovery --jobs 2", 60, fetches=_TOOLKIT),
     _drill("recovery-faults", "recovery --faults --seeds 10 --jobs 2", 60),
     _drill("rolling-restart", "rolling-restart", 30),
-    _drill("undo", "undo", 60, _HISTORY, fetches=_TOOLKIT),
+    _drill("undo", "undo", 60, fetches=_TOOLKIT),
     _drill("verify", "verify", 60),
     _drill("upgrade-features", "upgrade --only features", 60, _HISTORY),
     _drill("upgrade-positions", "upgrade --only positions", 60, _HISTORY),
@@ -238,7 +237,7 @@ _MEMORY = Part(
 )
 
 RELEASE_TIER = {
-    "old versions": "tests-versions tests-server-versions upgrade-* leader-kills-released",
+    "upgrades": "tests-versions tests-server-versions upgrade-*",
     "other versions of the packages": "packages-*",
     "systemd and containers": "site-* image kubernetes",
     "cloud stores": "lost-cluster-azure lost-cluster-gcs",

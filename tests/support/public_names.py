@@ -6,9 +6,11 @@ from types import ModuleType
 from typing import Any
 
 import typer
+from google.protobuf.descriptor import Descriptor
 
 from kingbus import metrics, raft, transport
 from kingbus.cli.main import command_tree
+from kingbus.pb.command_pb2 import Command
 from tests.support.admin.api_client import openapi_document
 from tests.support.installations import REPOSITORY
 
@@ -25,6 +27,14 @@ def public_names() -> set[str]:
         *_exports(raft),
         *_exports(transport),
     }
+
+
+def command_fields(message: Descriptor = Command.DESCRIPTOR, outer: tuple[Descriptor, ...] = ()) -> Iterator[str]:
+    """The fields that a command in the Raft log can have, at any depth."""
+    for field in message.fields:
+        yield field.full_name
+        if field.message_type not in (None, *outer):
+            yield from command_fields(field.message_type, (*outer, message))
 
 
 def _commands(command: Any, words: str = "") -> Iterator[str]:

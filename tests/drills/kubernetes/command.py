@@ -21,8 +21,8 @@ The installation is a Secret and one `helm install`. The scenes add a user, make
 roll out with a member down and with a bad image, scale, drain a host and lose one. The commands for a lost majority and
 for a restore are taken from docs/operating/kubernetes-repairs.md.
 
-The scenes of the manifest have the same readers, and a primary with GTIDs. A cluster of the manifest from before the
-chart is upgraded in place. In `guard` and `compose`, a primary with semi-sync is killed. A guard in the chart's pods
+The scenes of the manifest have the same readers, and a primary with GTIDs. A cluster of the last release's
+manifest is upgraded in place. In `guard` and `compose`, a primary with semi-sync is killed. A guard in the chart's pods
 or under Compose must replace it without losing a confirmed row, in Compose while its own node is stopped.
 
 After a violation, the next scene gets a new installation, and the logs are kept: `drill.log` has each command with its

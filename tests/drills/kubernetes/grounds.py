@@ -10,9 +10,10 @@ from tests.drills.kubernetes import hosts
 from tests.drills.kubernetes.clusters import Cluster
 from tests.drills.kubernetes.engine import Engine
 from tests.drills.kubernetes.shell import Shell
+from tests.drills.upgrade.releases import RELEASES
 
-EARLIER = "2f50575a"
-"""A commit before the chart, whose manifest is in use."""
+EARLIER = RELEASES[-1]
+"""The commit whose manifest is upgraded."""
 _HOLDER = "holder"
 """The file that names the process whose hosts are up."""
 

@@ -2,7 +2,6 @@
 
     scripts/drill leader-kills              50 kills
     scripts/drill leader-kills --kills 3
-    scripts/drill leader-kills --released   one member runs version 0.2.0
 
 After each kill the two members that are left must hold every commit that returned, while they are cut off from the
 source. Exits 1 if they do not, or if a replica's tables differ from the source's.
@@ -24,7 +23,6 @@ from scripts.runner.summary import conclude
 from tests.support import processes
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.commit_paths import fast_path_shares, taken
-from tests.support.scenes.member_tls import restart, tree_of
 from tests.support.scenes.replicas import assert_equal, attach
 from tests.support.scenes.semi_sync import committing, held, wait_returning
 from tests.support.servers import MySQLServer, modern
@@ -32,8 +30,6 @@ from tests.support.waiting import wait_for
 from tests.support.workload import make_tables
 from tests.support.world import World
 
-RELEASED = "a126137a"
-"""Version 0.2.0."""
 _CLIENTS = (1, 1, 4, 1)
 """By turns. One client keeps to the fast path; several also take the general one."""
 
@@ -69,20 +65,8 @@ def _kill(cluster: KingbusCluster, leader: KingbusNode, source: MySQLServer) -> 
     return confirmed
 
 
-def _make_leader(cluster: KingbusCluster, node: KingbusNode) -> None:
-    def leads() -> bool:
-        leader = cluster.leader()
-        if leader is not node:
-            leader.request("POST", "/leader/transfer", {"name": node.name})
-        return leader is node
-
-    wait_for(leads, what=f"{node.name} to lead", explain=cluster.logs)
-
-
-def _turn(cluster: KingbusCluster, source: MySQLServer, number: int, old: KingbusNode | None) -> set[int]:
+def _turn(cluster: KingbusCluster, source: MySQLServer, number: int) -> set[int]:
     """Write, kill the leader and start it again; the rows whose commits returned."""
-    if old is not None and number % 3 == 2:
-        _make_leader(cluster, old)
     writers = committing(source, number)[: _CLIENTS[number % len(_CLIENTS)]]
     earlier = taken(cluster)
     with ExitStack() as stack:
@@ -95,21 +79,18 @@ def _turn(cluster: KingbusCluster, source: MySQLServer, number: int, old: Kingbu
         leader.start()
     cluster.wait_for_gtids(source.gtid_executed(), source)
     _say(
-        f"kill {number + 1}: {leader.name}{' (0.2.0)' if leader is old else ''}, {len(writers)} writing, fast path"
+        f"kill {number + 1}: {leader.name}, {len(writers)} writing, fast path"
         f" {min(shares.values(), default=0):.0%}: the others have all {number_of(confirmed)} confirmed transactions"
     )
     return {row for writer in writers for row in writer.returned}
 
 
-def drill(world: World, *, kills: int, with_released: bool) -> None:
+def drill(world: World, *, kills: int) -> None:
     """Raises AssertionError unless it goes well."""
     source = world.server(modern(), "source", server_id=1, extra=SEMI_SYNC)
     make_tables(source)
     cluster = KingbusCluster(world.directory / "cluster", settings={"segment-size": "16MB"})
     world.started.append(cluster)
-    old = cluster.nodes[-1] if with_released else None
-    if old is not None:
-        restart(old, processes.Program(tree=tree_of(RELEASED, world.directory / "released")))
     cluster.start()
     cluster.start_receiver(source, semi_sync=True)
     cluster.start_listeners()
@@ -117,7 +98,7 @@ def drill(world: World, *, kills: int, with_released: bool) -> None:
     replica = attach(world, modern(), cluster.nodes[0], server_id=2)
     returned: set[int] = set()
     for number in range(kills):
-        returned |= _turn(cluster, source, number, old)
+        returned |= _turn(cluster, source, number)
     assert not semi_sync_status(source, "no_tx"), "the source committed without waiting"
     assert_equal(replica, source)
     lost = returned - held(replica)
@@ -132,7 +113,6 @@ def drill(world: World, *, kills: int, with_released: bool) -> None:
 def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     """Run the drill once."""
     parser.add_argument("--kills", type=int, default=50, help="how often (50)")
-    parser.add_argument("--released", action="store_true", help="one member runs version 0.2.0")
     given = parser.parse_args(words)
     if given.kills < 1:
         parser.error("--kills must be above 0")
@@ -141,7 +121,7 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     with tempfile.TemporaryDirectory(prefix="kingbus-kills-") as directory:
         world = World(directory=Path(directory), started=[])
         try:
-            drill(world, kills=given.kills, with_released=given.released)
+            drill(world, kills=given.kills)
         except AssertionError:
             traceback.print_exc()
             world.show_logs()

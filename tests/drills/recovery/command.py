@@ -39,8 +39,6 @@ is judged, and these are violations:
   a table without a key does not count, nor one whose DDL the backup already has.
 * Such a difference after a warning, if the backup is sound and nothing depends on what is left out.
 * After a data migration, a wrong row of the mistake's table whose key was not saved.
-* A refusal where release 0.4.0 recovers the right rows from the same backup, unless it had to guess
-  a column's former definition. This check needs a clone that has the release's commit.
 * Rows of a sound backup are said to differ from the log.
 * A refusal or a warning although all is sound: a whole dump with GTIDs, an end that is not a
   time, and no later transaction that depends on what is left out. A snapshot may be refused for
@@ -73,7 +71,6 @@ from tests.drills.recovery.databases import Pool
 from tests.drills.recovery.incidents import Incident
 from tests.drills.recovery.judges import SOUND_REFUSED, WRONG_REFUSED, NeedlessRefusalError
 from tests.drills.recovery.sites import WrongDataError
-from tests.support.baseline import REGRESSION, Baseline
 from tests.support.drill_figures import SHARES, figures
 
 _WRONG, _ERRORS = "wrong with exit 0", "application errors"
@@ -81,11 +78,11 @@ _NEEDLESS, _DEFINED = "refused although well defined", "well defined"
 
 
 def begin(job: seeds.Job) -> seeds.Perform:
-    pool, baseline = Pool(job.servers), Baseline(job.servers / "baseline")
+    pool = Pool(job.servers)
 
     def perform_seed(seed: int) -> seeds.Result:
         incident = Incident.of(seed)
-        outcome = data_drills.perform(incident, pool, job.logs / f"seed-{seed}", baseline)
+        outcome = data_drills.perform(incident, pool, job.logs / f"seed-{seed}")
         counts = Counter(f"runs {ending}" for ending in outcome.endings)
         counts.update(f"hint {name}" for name in outcome.followed)
         counts.update(filter(None, [f"drawn {incident.backup_kind}", outcome.verdict]))
@@ -99,7 +96,6 @@ def begin(job: seeds.Job) -> seeds.Perform:
         is_needless = is_blamed or isinstance(outcome.error, NeedlessRefusalError)
         counts[_NEEDLESS] = int(is_needless and not incident.has_dependents)
         counts.update(incident.rollout.traits if incident.rollout else ())
-        counts.update(outcome.comparisons)
         counts += figures(
             is_plain=incident.has_full_metadata and not incident.has_dependents,
             is_refused=is_needless,
@@ -126,5 +122,5 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
         environment.fetch("mysql-5.7", "mysql-8.0", "mysql-8.4")
         return seeds.run(given, lambda job: partial(perform_with_faults, job))
     environment.fetch("percona-toolkit")
-    always = SOUND_REFUSED, WRONG_REFUSED, _WRONG, REGRESSION, _ERRORS
+    always = SOUND_REFUSED, WRONG_REFUSED, _WRONG, _ERRORS
     return seeds.run(given, begin, always=always, shares=((_NEEDLESS, _DEFINED), *SHARES))

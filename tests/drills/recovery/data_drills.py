@@ -13,18 +13,8 @@ from tests.drills.recovery.incidents import Incident
 from tests.drills.recovery.judges import REFUSED, WARNED, ending_of, judge, judge_rollout, verdict_of, wrong_tables
 from tests.drills.recovery.operators import Operator
 from tests.drills.recovery.sites import Site, ViolationError
-from tests.support.baseline import REGRESSION, UNCOMPARED, Baseline, judge_refusal
 
 _RUNS_MAX = 8
-
-
-@dataclass(frozen=True, slots=True)
-class _Attempt:
-    """What it takes to repeat a run on a server that is restored again."""
-
-    backup: Path
-    options: tuple[str, ...]
-    left_out: frozenset[int]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,8 +39,6 @@ class Outcome:
     """Whether the tables equal those of the reference in the end."""
     warnings: tuple[str, ...] = ()
     """Those of the last run."""
-    comparisons: tuple[str, ...] = ()
-    """What 0.4.0 did where today's command refused."""
     seconds: float
 
     def __str__(self) -> str:
@@ -60,15 +48,13 @@ class Outcome:
         return f"{self.endings[-1] if self.endings else 'right'}{after}"
 
 
-def perform(incident: Incident, pool: Pool, directory: Path, baseline: Baseline | None = None) -> Outcome:
+def perform(incident: Incident, pool: Pool, directory: Path) -> Outcome:
     """After a violation `directory` has the logs and the backup; else it is gone."""
     begun, violation = time.monotonic(), ""
     failure: Exception | None = None
     endings: list[str] = []
     followed: list[str] = []
     said: list[tuple[str, str]] = []
-    refused: dict[_Attempt, str] = {}
-    comparisons: list[str] = []
     is_equal, words = False, ""
     directory.mkdir(parents=True)
     databases = pool.of(incident.flavor, replica_logs=incident.replica_logs)
@@ -82,14 +68,7 @@ def perform(incident: Incident, pool: Pool, directory: Path, baseline: Baseline 
         for ending, told in _runs(site, operator, said):
             endings.append(ending)
             words = told
-            if ending == REFUSED:
-                attempt = _Attempt(site.backup, operator.options, frozenset(operator.left_out))
-                refused.setdefault(attempt, told)
         is_equal = endings[-1] != WARNED or not wrong_tables(site, operator.left_out)
-        for attempt, refusal in refused.items():
-            comparisons.append(_try_baseline(site, baseline, attempt, refusal))
-            if REGRESSION in comparisons:
-                raise ViolationError(f"refused, but 0.4.0 was right: {refusal}")
     except Exception as error:  # noqa: BLE001 - the other seeds are tried, too
         site.note(traceback.format_exc())
         failure, has_broken_down = error, not isinstance(error, ViolationError)
@@ -114,23 +93,7 @@ def perform(incident: Incident, pool: Pool, directory: Path, baseline: Baseline 
         was_overtaken=site.was_overtaken,
         is_right=is_equal,
         warnings=tuple(words.split("Warning:")[1:]),
-        comparisons=tuple(comparisons),
         seconds=time.monotonic() - begun,
-    )
-
-
-def _try_baseline(site: Site, baseline: Baseline | None, attempt: _Attempt, refusal: str) -> str:
-    """Give 0.4.0 a recovery that was refused, and say what came of it."""
-    if not (baseline and baseline.is_available):
-        return UNCOMPARED
-    site.note("0.4.0 gets the same scene")
-    site.backup = attempt.backup
-    site.restore()
-    return judge_refusal(
-        refusal,
-        site.recover("run", list(attempt.options), by=baseline),
-        lambda: not wrong_tables(site, attempt.left_out),
-        has_full_metadata=site.incident.has_full_metadata,
     )
 
 

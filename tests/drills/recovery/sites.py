@@ -20,7 +20,6 @@ from tests.drills.recovery.hints import numbers_in
 from tests.drills.recovery.incidents import DEFAULT_DUMP, OF_REPLICA, SNAPSHOT, Incident
 from tests.drills.recovery.workloads import Transaction
 from tests.support import backups
-from tests.support.baseline import Baseline
 from tests.support.cluster import KingbusCluster, run_kingbus
 from tests.support.log_forms import LARGE_ENTRIES, LONG_RUNS, pace
 from tests.support.online_changes import TOOLS
@@ -144,7 +143,7 @@ class Site:
         self.reference.replay(each for number, each in numbered if number not in left_out)
         return self.reference
 
-    def recover(self, command: str, options: list[str], by: Baseline | None = None) -> subprocess.CompletedProcess[str]:
+    def recover(self, command: str, options: list[str]) -> subprocess.CompletedProcess[str]:
         """`kingbus recover run` or `plan` for the restored server."""
         server = self.restored.server
         target = f"mysql://{ADMIN_USER}@{server.host}:{server.port}"
@@ -156,8 +155,7 @@ class Site:
         }
         words = ["recover", command, "--target", target, *options]
         with ThreadPoolExecutor(1) as thread:
-            run = by.run if by else run_kingbus
-            running = thread.submit(run, *words, environment=environment, seconds=120)
+            running = thread.submit(run_kingbus, *words, environment=environment, seconds=120)
             # Without an end, these writes would be recovered too.
             while self.incident.end and not wait([running], 0.1).done:
                 self._write_late()

@@ -19,19 +19,19 @@ then cuts the source's power. With three machines, that takes the leader and a g
 again, reboots the new source as planned, replaces the leader, rebuilds a replica, verifies the replicas, and takes
 kingbus out. At last it restarts every server, to show that none still needs kingbus.
 
-Each machine's own name is 127.0.1.1, as on Debian; in the year only from the upgrade on. The operator pastes the
+Each machine's own name is 127.0.1.1, as on Debian. The operator pastes the
 printed commands, and types the password. `doctor` must have nothing to add after the set-up, and after the rejoin.
 
-The year begins with the same set-up by 0.6.0, and its operator has only ssh and sudo. The site is upgraded, with
-installations that are refused, killed and run at the same time. The primary's machine dies and is replaced by a blank
-one with a new IP address, which is the primary for a while. A machine is added, the secrets are changed, the folder is
-lost, and all of the first machines are retired. At last the new primary dies. The operator pastes the commands that
-`setup update` prints. After each task the status must be OK and a failover ready. Outside a promotion, an error or a
-stall above 2 s is a violation. A table at the end counts the operator's work.
+The year begins with the same set-up by the last release, and its operator has only ssh and sudo. The site is
+upgraded, with installations that are refused, killed and run at the same time. The primary's machine dies and is
+replaced by a blank one with a new IP address, which is the primary for a while. A machine is added, the secrets are
+changed, the folder is lost, and all of the first machines are retired. At last the new primary dies. The operator
+pastes the commands that `setup update` prints. After each task the status must be OK and a failover ready. Outside a
+promotion, an error or a stall above 2 s is a violation. A table at the end counts the operator's work.
 
-The upgrade ends with a restart of HAProxy, so all changes meet this tree's file. Afterwards the operator reloads it
-only for new secrets, when the status warns of the proxy, or when `apply` would wait for it. Such a request is a
-violation if it names a server, or if fewer than two of the file's nodes have left. A reload may cut each session once.
+The operator reloads HAProxy only for new secrets, when the status warns of the proxy, or when `apply` would wait for
+it. Such a request is a violation if it names a server, or if fewer than two of the file's nodes have left. A
+reload may cut each session once.
 
 The emergencies begin with this tree's set-up, and their operator has only ssh and sudo too. A wrong DELETE is undone.
 The primary's machine dies and is replaced, and then two machines with the primary. A damaged log is repaired. All

@@ -15,7 +15,7 @@ from scripts.fetching.conda import Conda
 from scripts.fetching.steps import FetchError, replacing, run
 from tests.support.installations import REPOSITORY, cache_directory
 
-SUITE, SUITE_PYTHON = "bookworm", "3.11"
+SUITE = "bookworm"
 PYTHON = (REPOSITORY / ".python-version").read_text().strip()
 
 

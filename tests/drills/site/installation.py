@@ -3,8 +3,6 @@
 import re
 
 from tests.drills.guard.applications import SCHEMA
-from tests.drills.site.databases import Database
-from tests.drills.site.debian import PYTHON
 from tests.drills.site.machines import CommandError, Machine
 from tests.drills.site.pages import Section, expect, fitted
 from tests.drills.site.sites import DBA_PASSWORD, SOURCE_PASSWORD, WHEELS, Site, at_once
@@ -23,8 +21,6 @@ def start_databases(site: Site) -> None:
     """Make the site as it is before the set-up: a source under writes, and two direct replicas."""
     for machine in site.machines:
         machine.power_on()
-        if site.is_year:  # 0.6.0 refuses Debian's own file.
-            machine.write_hosts(like_debian=False)
     at_once(Machine.wait_until_booted, site.machines)
     _prepare_login(site, site.operator)
     commands = Section("installing.md", "Install the program").block("sh")
@@ -40,10 +36,10 @@ def start_databases(site: Site) -> None:
 
 
 def with_wheel(commands: str, *, is_released: bool = False) -> str:
-    """Let pip take the wheel of this tree, or that of 0.6.0 with Debian's Python, in place of the repository."""
+    """Let pip take the wheel of this tree, or that of the last release, in place of the repository."""
     folder = f"{WHEELS}/released" if is_released else WHEELS
     words = {"conf/constraints.txt .": f"{folder}/constraints.txt --find-links {folder} {folder}/kingbus-*.whl"}
-    return fitted(commands, words | ({f"python{PYTHON}": "python3"} if is_released else {}))
+    return fitted(commands, words)
 
 
 def _prepare_login(site: Site, machine: Machine) -> None:
@@ -71,8 +67,7 @@ def equip(site: Site, machine: Machine) -> None:
 def prepare(site: Site) -> None:
     """Run `setup prepare`, and take the steps that it prints, except for the source's restart."""
     command = Section(_PAGE, "Prepare").block("sh").strip()
-    if not site.is_year:  # The file of 0.6.0 listens at all addresses.
-        command += f" --proxy-bind {site.proxy.host}:3306"  # The drill's writers run outside that machine.
+    command += f" --proxy-bind {site.proxy.host}:3306"  # The drill's writers run outside that machine.
     if not site.shares_machines:
         command += f" --nodes {','.join(node.name for node in site.nodes)}"
     told = site.answer(command)
@@ -92,22 +87,20 @@ def _list_commands(told: str) -> list[str]:
 
 
 def _follow(site: Site, step: str, commands: list[str]) -> None:
-    """Paste a step's commands. 0.6.0 prints none, so its sentence is followed by hand."""
+    """Paste a step's commands, and run its statements."""
     if step.startswith("Wait until the status Ongoing_anonymous"):
         _wait_for_replicas(site)
         return
     servers = {server.address: server for server in site.servers}
     named = [servers[address] for address in re.findall(r"db\d:3306", step)]
-    file = re.search(r"add the lines of (\S+) to my.cnf", step)
     statements = re.search(r"[Rr]un (?:there|at .*?): (.*?;)(?= [A-Z][a-z]|$)", step)
     assert named, f"no server is named in: {step}"
-    assert file or statements or commands, f"the drill cannot follow: {step}"
+    assert commands or "add the lines of" not in step, f"no command was printed for: {step}"
+    assert statements or commands, f"the drill cannot follow: {step}"
     restarts = [each for each in commands if " systemctl restart " in each]
     for command in (each for each in commands if each not in restarts):
         _paste_lines(site, command)
     for server in named:
-        if file and not commands:
-            _add_lines(site, server, file[1])
         if statements:
             server.execute(statements[1])
             site.effort.commands += 1
@@ -137,12 +130,6 @@ def paste_remaining_lines(site: Site, told: str) -> None:
         what="the guards to read the option files again",
         every=1,
     )
-
-
-def _add_lines(site: Site, server: Database, file: str) -> None:
-    assert site.is_year, f"no command was printed for {file}"
-    server.add_settings(site.run(f"cat {file}").splitlines())
-    site.effort.my_cnf_additions += 1
 
 
 def _wait_for_replicas(site: Site) -> None:
@@ -183,10 +170,7 @@ def apply(site: Site) -> None:
     told = site.answer(command, codes=(0, 4))  # 4 while the option files are still to be added
     expect("Automatic failover: ready", site.run("kingbus status"))
     for server in site.servers:
-        file = f"site/{server.machine.name}.after.cnf"
-        expect(file, told)
-        if site.is_year:
-            _add_lines(site, server, file)
+        expect(f"site/{server.machine.name}.after.cnf", told)
     paste_remaining_lines(site, told)
     site.wait_until_protected()
     check_readiness(site)
@@ -195,7 +179,7 @@ def apply(site: Site) -> None:
 
 
 def check_readiness(site: Site) -> None:
-    """Run `doctor`, which must exit with 0. Only 0.6.0 may have something to add."""
+    """Run `doctor`, which must exit with 0. Only the last release may have something to add."""
     told = site.answer(Section(_PAGE, "Apply").quoted("kingbus doctor"))
     assert site.is_year or told.count("lacks nothing") == len(site.servers), told
 

@@ -102,11 +102,11 @@ class Machine:
         self.path(name).parent.mkdir(parents=True, exist_ok=True)
         self.path(name).write_text(text)
 
-    def write_hosts(self, *, like_debian: bool) -> None:
+    def write_hosts(self) -> None:
         """Write /etc/hosts as Debian's installer does. The lines of the other machines stand in for DNS."""
         lines = [
             "127.0.0.1 localhost",
-            f"{'127.0.1.1' if like_debian else self.host} {self.name}",
+            f"127.0.1.1 {self.name}",
             "::1 localhost ip6-localhost ip6-loopback",
             *(f"{host} {name}" for name, host in self._hosts.items() if name != self.name),
         ]
@@ -230,7 +230,7 @@ class Machine:
         layers = f"lowerdir={self._base},upperdir={self._disk}/changes,workdir={self._disk}/work"
         subprocess.run(["mount", "-t", "overlay", "-o", layers, "site", self.path("/")], check=True)
         self.write("/etc/hostname", f"{self.name}\n")
-        self.write_hosts(like_debian=True)
+        self.write_hosts()
         self.write("/etc/resolv.conf", "")
         self.write(
             "/etc/systemd/network/10-site.network",

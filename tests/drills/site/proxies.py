@@ -9,18 +9,9 @@ _RECORD_SECONDS = 120
 """The nodes remember a proxy for a while after its last question."""
 
 
-def restart(site: Site) -> None:
-    """Replace the file of 0.6.0. After a reload, its process would keep its sessions even at a former primary."""
-    _renew(site, "restart")
-
-
 def reload(site: Site) -> None:
-    _renew(site, "reload")
-
-
-def _renew(site: Site, verb: str) -> None:
-    with site.writers.losing_sessions(may_be_refused=verb == "restart"):
-        site.run(f"sudo cp site/haproxy.cfg /etc/haproxy/ && sudo systemctl {verb} haproxy")
+    with site.writers.losing_sessions():
+        site.run("sudo cp site/haproxy.cfg /etc/haproxy/ && sudo systemctl reload haproxy")
     site.effort.proxy_reloads += 1
     site.nodes_of_proxy = list(site.nodes)
     wait_for(

@@ -47,7 +47,8 @@ class Site:
     """Three database servers, and three nodes with a guard each, on three machines or on six.
 
     The application's machine is not counted. It runs HAProxy, and the operator works there. Only on a first day
-    is the operator root. In a year, 0.6.0 builds the site. `cool_down` replaces the guards' pause after a failover.
+    is the operator root. In a year, the last release builds the site. `cool_down` replaces the guards' pause after a
+    failover.
     """
 
     def __init__(
@@ -124,7 +125,7 @@ class Site:
         network, _, number = self._hosts[name].rpartition(".")
         self._hosts[name] = f"{network}.{int(number) + 100}"
         for machine in self.machines:
-            machine.write_hosts(like_debian=True)
+            machine.write_hosts()
 
     def forget(self, machine: Machine) -> None:
         """Expect nothing more of a machine's node and server."""

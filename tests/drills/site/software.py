@@ -10,12 +10,12 @@ import tempfile
 from pathlib import Path
 
 from scripts.fetching.steps import run
-from tests.drills.site.debian import PYTHON, SUITE, SUITE_PYTHON, base_root, cached_root, run_apart
-from tests.drills.upgrade.releases import released_file
+from tests.drills.site.debian import PYTHON, SUITE, base_root, cached_root, run_apart
+from tests.drills.upgrade.releases import RELEASES, released_file
 from tests.support.installations import REPOSITORY
 
-FIRST_RELEASE = "d9f006fc"
-"""0.6.0, which builds the site of the year."""
+FIRST_RELEASE = RELEASES[-1]
+"""The release that builds the site of the year."""
 _CONSTRAINTS = REPOSITORY / "conf/constraints.txt"
 _PIP = (sys.executable, "-m", "pip", "--quiet")
 _PACKAGES = "systemd-sysv dbus iproute2 openssh-server sudo mariadb-server mariadb-backup haproxy"
@@ -47,15 +47,15 @@ def dependency_wheels() -> Path:
     return pinned_wheels(_CONSTRAINTS.read_text())
 
 
-def pinned_wheels(constraints: str, python: str = PYTHON) -> Path:
+def pinned_wheels(constraints: str) -> Path:
     """Return a directory with the wheels that a constraints file names."""
 
     def download(target: Path) -> None:
         pins = [line for line in constraints.splitlines() if not line.startswith("#")]
-        options = ["--only-binary=:all:", "--python-version", python]
+        options = ["--only-binary=:all:", "--python-version", PYTHON]
         run([*_PIP, "download", *options, "--dest", str(target), *pins], what="fetching the dependencies of kingbus")
 
-    return cached_root(f"wheels-{python}-{_digest(constraints)}", download)
+    return cached_root(f"wheels-{PYTHON}-{_digest(constraints)}", download)
 
 
 def build_wheels(directory: Path) -> None:
@@ -67,7 +67,7 @@ def build_wheels(directory: Path) -> None:
 
 
 def add_released_wheel(directory: Path) -> None:
-    """Put `FIRST_RELEASE` with its packages, for Debian's own Python, into the folder `released` of that directory."""
+    """Put `FIRST_RELEASE` with its packages into the folder `released` of that directory."""
 
     def build(target: Path) -> None:
         with tempfile.TemporaryDirectory(prefix="kingbus-release-") as tree:
@@ -78,7 +78,7 @@ def add_released_wheel(directory: Path) -> None:
 
     shutil.copytree(cached_root(f"wheel-{FIRST_RELEASE}", build), directory / "released")
     constraints = released_file(FIRST_RELEASE, "conf/constraints.txt")
-    shutil.copytree(pinned_wheels(constraints, SUITE_PYTHON), directory / "released", dirs_exist_ok=True)
+    shutil.copytree(pinned_wheels(constraints), directory / "released", dirs_exist_ok=True)
     (directory / "released/constraints.txt").write_text(constraints)
 
 

@@ -119,16 +119,13 @@ class Writers:
         self._wait_for_uses(lambda use: use.began > now and use.server_id == server_id, f"the pool at {server.address}")
 
     @contextmanager
-    def losing_sessions(self, *, may_be_refused: bool) -> Iterator[None]:
-        """Wait afterwards until the pool has only new sessions, and excuse one cut for each.
-
-        If the application `may_be_refused`, every error until then is excused.
-        """
+    def losing_sessions(self) -> Iterator[None]:
+        """Wait afterwards until the pool has only new sessions, and excuse one cut for each."""
         began = time.monotonic()
         yield
         self._wait_for_uses(lambda use: use.opened > began, "the end of the pool's old sessions")
         failures = [each for each in self._all[-1].failures if each.at > began]
-        self._excused.update(failures if may_be_refused else [e for e in failures if e.had_session][:_SESSIONS])
+        self._excused.update([e for e in failures if e.had_session][:_SESSIONS])
 
     def _wait_for_uses(self, is_wanted: Callable[[_Use], bool], what: str) -> None:
         uses = self._all[-1].last_uses

@@ -1,4 +1,4 @@
-"""The steps of a site's year, from the upgrade of 0.6.0 until none of its first machines is left."""
+"""The steps of a site's year, from the upgrade of the last release until none of its first machines is left."""
 
 import json
 import shlex
@@ -26,7 +26,7 @@ def _install_command(machine: Machine) -> str:
 
 
 def upgrade(site: Site) -> None:
-    """Upgrade the leader first, beginning with its bundle of 0.6.0, and then the two others at the same time."""
+    """Upgrade the leader first, beginning with its old bundle, and then the two others at the same time."""
     members = json.loads(site.run("kingbus cluster upgrade-check --json", codes=(0, 1)))["members"]
     (leader,) = (each["name"] for each in members if each["role"] == "leader")
     first, *others = sorted(site.nodes, key=lambda each: each.name != leader)
@@ -40,7 +40,6 @@ def upgrade(site: Site) -> None:
     expect("the node has caught up", site.type(_install_command(first)))
     at_once(lambda machine: site.type(f"ssh {machine.name} {shlex.quote(pip)}"), others)
     at_once(lambda machine: expect("restarting kingbus ", site.type(_install_command(machine))), others)
-    proxies.restart(site)
 
     version = site.run("kingbus --version").split()[1]
     assert site.run("kingbus cluster upgrade-check").count(version) == len(site.nodes), "a node runs the old release"
@@ -50,10 +49,7 @@ def upgrade(site: Site) -> None:
     before = first.run(_PROCESSES)
     site.run(_install_command(first))
     assert first.run(_PROCESSES) == before, "a repetition has restarted a service"
-    for machine in site.nodes:
-        machine.write_hosts(like_debian=True)
-        machine.run("systemctl restart kingbus kingbus-guard")
-        site.wait_until_protected()
+    site.wait_until_protected()
     installation.check_status_on(site, first)
 
 

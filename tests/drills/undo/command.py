@@ -23,9 +23,6 @@ backfill, a change of unit, a column that moves, or a bulk update. A migration r
 by row. Some mistakes reach the table through a cascade. No row may be wrong if the result is called exact. Otherwise
 the saved file must have the key of each wrong row of the mistake's table.
 
-After a refusal, release 0.4.0 gets the same scene, if the clone has its commit. It is a violation if 0.4.0 then leaves
-the right rows, unless it had to guess a column's former definition.
-
 The others draw columns of all types, and every value must have the second server's checksum. Four in ten of them add a
 cause to refuse on purpose, and a refusal without cause is a violation.
 
@@ -50,7 +47,6 @@ from tests.drills.undo.deployments import DeploymentDrill
 from tests.drills.undo.drills import Course, Drill, Stage, WrongResultError
 from tests.drills.undo.jobs import JobDrill
 from tests.drills.undo.rollouts import RolloutDrill
-from tests.support.baseline import REGRESSION, Baseline
 from tests.support.drill_figures import SHARES, figures
 from tests.support.installations import MARIADB, MYSQL_9
 from tests.support.world import World
@@ -92,7 +88,6 @@ class Performer:
 
     def __init__(self, server_of: dict[int, str], job: seeds.Job) -> None:
         self._server_of, self._logs = server_of, job.logs
-        self._baseline = Baseline(job.servers / "baseline")
         self._world: World | None = None
         self._stages: dict[str, Stage] = {}
         self._has_violation = False
@@ -108,7 +103,6 @@ class Performer:
             violation = f"{error!r:.2000}"
             counts[_WRONG] = int(isinstance(error, WrongResultError))
         counts.update({_ERRORS: len(drill.errors), _WAITS: drill.lock_waits})
-        counts.update(drill.comparisons)
         counts.update(drill.traits if isinstance(drill, RolloutDrill) else ())
         if not violation and (drill.errors or drill.lock_waits):
             violation = f"{drill.lock_waits} lock waits in a dry run, and the errors {drill.errors}"
@@ -139,7 +133,7 @@ class Performer:
             directory = Path(tempfile.mkdtemp(prefix=f"{server}-", dir=self._logs))
             self._world = World(directory=directory, started=[])
             self._has_violation = True  # the logs of a start that fails are kept, too
-            self._stages[server] = Stage(self._world, server_choice.installation(server), self._baseline)
+            self._stages[server] = Stage(self._world, server_choice.installation(server))
             self._has_violation = False
         return self._stages[server]
 
@@ -163,4 +157,4 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     environment.fetch("percona-toolkit")
     begin = partial(Performer, server_of)
     shares = (_NEEDLESS, _DEFINED), *SHARES
-    return seeds.run(given, begin, always=(_WRONG, REGRESSION, _ERRORS, _WAITS), shares=shares)
+    return seeds.run(given, begin, always=(_WRONG, _ERRORS, _WAITS), shares=shares)

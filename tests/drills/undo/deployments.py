@@ -220,9 +220,6 @@ class DeploymentDrill(Course):
         else:
             assert self._rows(self._source, others) == damaged, f"refused, changed; {self._said}"
             self.refusal = self._said
-            self._try_baseline(
-                [*self._gtids, *self.advice], lambda: self._rows(self._source) == self._rows(self._reference)
-            )
 
 
 def _is_mistaken(column: Column) -> bool:

@@ -17,7 +17,6 @@ from kingbus.cli.common.outcomes import ExitCode
 from tests.drills.undo.columns import Types
 from tests.drills.undo.tables import DISPUTED, Table
 from tests.support.backups import last_gtid
-from tests.support.baseline import REGRESSION, UNCOMPARED, Baseline, judge_refusal
 from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, Installation
 from tests.support.log_forms import (
@@ -62,8 +61,7 @@ class WrongResultError(AssertionError):
 class Stage:
     """The source, its relay and the reference, which many drills use in turn."""
 
-    def __init__(self, world: World, installation: Installation, baseline: Baseline | None = None) -> None:
-        self.baseline = baseline
+    def __init__(self, world: World, installation: Installation) -> None:
         self.is_mariadb = installation.name == MARIADB
         self._directory = world.directory
         self.is_recent = installation.version >= (8,)
@@ -78,13 +76,13 @@ class Stage:
     def wait_for_relay(self) -> None:
         wait_stored(self.node, self.source)
 
-    def command(self, *words: str, by: Baseline | None = None) -> subprocess.CompletedProcess[str]:
+    def command(self, *words: str) -> subprocess.CompletedProcess[str]:
         variables = {
             "KINGBUS_ADMIN": self.node.admin_url,
             "KINGBUS_TARGET_PASSWORD": ADMIN_PASSWORD,
             "TMPDIR": str(self._directory),  # for the files of skipped rows
         }
-        return (by.run if by else run_kingbus)(*words, environment=variables, seconds=120)
+        return run_kingbus(*words, environment=variables, seconds=120)
 
 
 class Course:
@@ -113,8 +111,6 @@ class Course:
         """Those of the application during dry runs."""
         self.lock_waits = 0
         """How often a dry run and the application have waited for each other's rows."""
-        self.comparisons: list[str] = []
-        """What 0.4.0 did where today's command refused."""
         self._stage = stage
         self._chance = random.Random(seed)
         self._form = form_of(seed)
@@ -206,20 +202,6 @@ class Course:
             told = [each for each in done.stdout.splitlines() if each.startswith("Warning:")]
             self.warnings = json.loads(done.stdout)["warnings"] if "--json" in words else told
         return done
-
-    def _try_baseline(self, words: Sequence[str], is_right: Callable[[], bool], refusal: str = "") -> bool:
-        """Give 0.4.0 the undo that was just refused, and tell whether it has changed the rows."""
-        stage, refusal = self._stage, refusal or self._said
-        if not (stage.baseline and stage.baseline.is_available):
-            self.comparisons.append(UNCOMPARED)
-            return False
-        stage.wait_for_relay()
-        words = ["recover", "undo", "--target", stage.target, "--apply", *words]
-        done = stage.command(*words, by=stage.baseline)
-        verdict = judge_refusal(refusal, done, is_right, has_full_metadata=self.has_full_metadata)
-        self.comparisons.append(verdict)
-        assert verdict != REGRESSION, f"refused, but 0.4.0 was right: {refusal}"
-        return not done.returncode
 
 
 class Drill(Course):
@@ -362,10 +344,6 @@ class Drill(Course):
             advice = _ADVICE.get(self.case, "recover run")
             assert advice in self._said, f"no word of {advice}; {self._said}"
             self.refusal = "" if self.case == "changed" else self._said
-            right = self._checksums(self._reference)
-            if self._try_baseline(self._gtids, lambda: self._checksums(self._source) == right):
-                self.refusal = self._said
-                return REFUSED
         options = ["--apply"] if is_undone else ["--apply", "--skip-changed"]
         if self.case == "changed":
             self.advice = ["--skip-changed"]

@@ -135,13 +135,9 @@ class JobDrill(Course):
         damaged = self._rows(self._source)
         report = self._attempt(damaged)
         while why := report["refused"]:
-            is_changed = self._try_baseline(
-                [*self._selection, *self._consent, *self.advice],
-                lambda: self._rows(self._source) == self._rows(self._reference),
-            )
             # Not --accept-cascades: nothing can name the rows that are then missing.
             can_skip = "--skip-changed" in why and "--accept-cascades" not in why
-            if is_changed or self.advice or not can_skip:
+            if self.advice or not can_skip:
                 break
             self.advice = ["--skip-changed"]
             report = self._attempt(damaged)

@@ -1,8 +1,6 @@
 """A mistake amid a data migration or a harmless change, and its undo."""
 
 import json
-from collections.abc import Iterator
-from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
@@ -23,31 +21,23 @@ class RolloutDrill(Course):
         self.case = str(self._rollout)
         self.traits = self._rollout.traits
         self.is_well_defined = self._rollout.is_harmless and not self._rollout.cascade
-        self._refusals: dict[tuple[str, ...], str] = {}
-        """By the options that were given, as far as 0.4.0 has them."""
 
     def perform(self) -> str:
         self._configure()
         with self._stage.source.connect() as source, self._stage.reference.connect() as reference:
             self._source, self._reference = source, reference
-            with self._scene():
-                outcome = self._judge()
-            for options, refusal in self._refusals.items():
-                self._schema, self._gtids = f"{self._schema}_again", []
-                with self._scene():
-                    self._try_baseline([*self._gtids, *options], lambda: not self._wrong(), refusal)
+            self._happen()
+            outcome = self._judge()
+            self._on_both([f"DROP DATABASE {self._schema}"])
         return outcome
 
-    @contextmanager
-    def _scene(self) -> Iterator[None]:
+    def _happen(self) -> None:
         rollout = self._rollout
         self._on_both(["SET sql_mode = 'TRADITIONAL'", f"CREATE DATABASE {self._schema}"])
         self._on_both([f"USE {self._schema}", *rollout.creation, *rollout.before])
         self._commit_wrongly([rollout.mistake])
         self._on_both(rollout.after)
         self._stage.wait_for_relay()
-        yield
-        self._on_both([f"DROP DATABASE {self._schema}"])
 
     def _wrong(self) -> Rows:
         return self._rows(self._source) ^ self._rows(self._reference)
@@ -67,8 +57,6 @@ class RolloutDrill(Course):
             assert promised[key] == report[key], f"the dry run said {promised[key]}; {self._said}"
         if report["refused"]:
             assert self._rows(self._source) == damaged, f"refused, but changed; {self._said}"
-            given = tuple(each for each in self.advice if each != "--accept-dependent")
-            self._refusals.setdefault(given, report["refused"])
             for option in _CONSENTS:
                 if option in report["refused"] and option not in self.advice:
                     self.advice.append(option)

@@ -7,20 +7,16 @@ import pytest
 
 from kingbus.security.secrets import ClusterKeyring
 from tests.support import workload
-from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, run_kingbus
+from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, run_kingbus
 from tests.support.installations import Installation
 from tests.support.lost_cluster import is_archived
-from tests.support.problem_drills import Operator
-from tests.support.processes import THIS_TREE, Program
 from tests.support.s3_server import BUCKET, S3Server
 from tests.support.scenes.archives import keys, wait_archived
-from tests.support.scenes.member_tls import restart, tree_of
 from tests.support.servers import assert_same_binlog, fetch_binlogs
 from tests.support.stopped_node import purge
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
-VERSION_0_2_0 = "a126137a"
 MARKER = "a-row-that-nobody-may-read"
 
 
@@ -148,49 +144,3 @@ def test_losing_an_old_archive_key_affects_only_files_encrypted_with_that_key(
     for words in (("archive", "verify", *config), ("config", "check", str(node.config_file))):
         done = run_kingbus(*words)
         assert done.returncode == 0, done.stdout + done.stderr
-
-
-@pytest.mark.thorough
-def test_members_that_cannot_encrypt_the_archive_are_reported_and_write_nothing(
-    world: World, modern: Installation
-) -> None:
-    """One of 0.2.0 is named. Upgraded but without the key, it writes nothing as the leader."""
-    (place := world.directory / "archive").mkdir()
-    ClusterKeyring.generate_random_key().store(key_file := world.directory / "archive.key")
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    clear = {"to": str(place), "open-every": "1s"}
-    encrypted = {**clear, "encrypt": {"key-file": str(key_file)}}
-    cluster = KingbusCluster(world.directory / "cluster", settings={"archive": clear})
-    world.started.append(cluster)
-    first, second, last = cluster.nodes
-    released = Program(tree=tree_of(VERSION_0_2_0, world.directory / "released"))
-    # Newer founders could write a newer command before the old one has announced its version.
-    for node in cluster.nodes:
-        node.use(released)
-    cluster.start()
-    cluster.start_receiver(source)
-    cluster.wait_for_gtids(source.gtid_executed(), source)
-    for node in (first, second):
-        node.configure(archive=encrypted)
-        restart(node, THIS_TREE)
-    operator = Operator(first)
-    # The second node is named too until it has announced its new version.
-    named = f"the version on {last.name} cannot encrypt"
-    wait_for(lambda: named in operator.sees("archive-clear").text, what="only the old member to be named")
-    assert not (place / "keys").exists()
-
-    restart(last, THIS_TREE)
-    wait_for(lambda: any(place.glob("keys/*")), what="the marker", seconds=90)
-    if cluster.leader() is not last:
-        operator.follows(f"kingbus member transfer-leader {last.name}")
-    source.execute(f"CREATE DATABASE `{MARKER}`")
-    source.execute("FLUSH BINARY LOGS")
-    cluster.wait_for_gtids(executed := source.gtid_executed(), source)
-    assert "is not set" in operator.sees("archive-key").text
-
-    last.configure(archive=encrypted)
-    restart(last, THIS_TREE)
-    wait_for(lambda: is_archived(cluster, source, executed), what="the archive", seconds=90)
-    cluster.stop()
-    assert not [each for each in place.glob("*/*") if MARKER.encode() in each.read_bytes()]

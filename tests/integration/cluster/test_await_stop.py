@@ -4,14 +4,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.drills.guard.earlier_sites import export
-from tests.support import skips
 from tests.support.cluster import KingbusCluster, KingbusNode
-from tests.support.processes import THIS_TREE, Program
 from tests.support.waiting import wait_for
 from tests.support.world import World
-
-WITHOUT_TURNS = "2f50575a"
 
 
 def ask_for_turn(node: KingbusNode) -> dict[str, object]:
@@ -83,19 +78,3 @@ def test_a_waiting_node_says_so_and_goes_once_the_majority_is_lost_anyway(world:
         )
         third.kill9()
         assert "no leader" in stopping.result()
-
-
-@pytest.mark.thorough
-def test_members_of_an_earlier_release_count(world: World) -> None:
-    skips.require_commit(WITHOUT_TURNS)
-    (tree := world.directory / "released").mkdir()
-    cluster = world.cluster(program=Program(tree=export(WITHOUT_TURNS, tree)))
-    old, leader, new = cluster.nodes
-    new.stop()
-    new.use(THIS_TREE)
-    cluster.start()
-    cluster.make_leader(leader)
-    old.stop()
-    wait_for_obstacle(cluster, new, "n1 does not answer")
-    old.start()
-    stop_like_a_kubelet(new)

@@ -115,21 +115,3 @@ def test_kubernetes_takes_the_chart_and_its_hook_keeps_the_keys(tmp_path: Path) 
             )
             with pytest.raises(ChangeRefusedError, match="own-keys is unusable: cluster key file cluster-key is not"):
                 prepare(replace(release, name="own"), namespace)
-
-
-def test_manifest_and_patch_apply_over_those_that_had_an_empty_dir(tmp_path: Path) -> None:
-    skips.require_commit("2f50575a")
-    with api_server(tmp_path) as kubectl:
-        for name in ("kubernetes.yaml", "kubernetes-guard.yaml"):
-            old = subprocess.check_output(["git", "show", f"2f50575a:conf/{name}"], cwd=REPOSITORY)
-            (tmp_path / name).write_bytes(old)
-        for folder in (tmp_path, REPOSITORY / "conf"):
-            applied = kubectl("apply", "-f", f"{folder}/kubernetes.yaml")
-            assert applied.returncode == 0, applied.stderr
-            patch = f"--patch-file={folder}/kubernetes-guard.yaml"
-            patched = kubectl("-n", "kingbus", "patch", "statefulset", "kingbus", patch)
-            assert patched.returncode == 0, patched.stderr
-        found = json.loads(kubectl("-n", "kingbus", "get", "statefulset", "kingbus", "-o", "json").stdout)
-    pod = found["spec"]["template"]["spec"]
-    assert {each["name"] for each in pod["volumes"]} == {"config", "passwords", "guard-password", "guard-token"}
-    assert pod["terminationGracePeriodSeconds"] > 86400

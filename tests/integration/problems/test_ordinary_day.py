@@ -1,4 +1,4 @@
-"""An ordinary day raises no problem that 0.8.0 did not know, and each step ends without any problem."""
+"""An ordinary day raises no problem that the last release did not know, and each step ends without any problem."""
 
 import json
 import re
@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.drills.upgrade.releases import Installed, released_file
+from tests.drills.upgrade.releases import RELEASES, Installed, released_file
 from tests.drills.upgrade.rolling import wait_for_check
 from tests.support import backups, processes, servers, skips, workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER
@@ -25,7 +25,7 @@ from tests.support.world import World
 
 pytestmark = pytest.mark.thorough
 
-RELEASE = "2f50575a"
+RELEASE = RELEASES[-1]
 
 
 def list_defaults(installation: Installation) -> tuple[str, ...]:

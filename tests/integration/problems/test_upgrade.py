@@ -1,11 +1,12 @@
-"""An upgrade of version 0.1.0 that stops after the first member."""
+"""An upgrade of the last release that stops after the first member."""
 
 import pytest
 
+from tests.drills.upgrade.releases import RELEASES
 from tests.support.cluster import KingbusCluster
 from tests.support.problem_drills import Operator, drills
 from tests.support.processes import THIS_TREE
-from tests.support.scenes.member_tls import released, restart
+from tests.support.scenes.member_tls import program_of, restart
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
@@ -14,20 +15,14 @@ pytestmark = pytest.mark.thorough
 
 @drills("versions-differ", "version-old", "not-encrypted", "auth-mixed")
 def test_mixed_versions_are_reported_until_the_upgrade_is_finished(world: World) -> None:
-    token = world.directory / "token"
-    token.write_text("the-token-of-this-drill")
-    old = released(world.directory / "released")
+    old = program_of(RELEASES[-1], world.directory / "released")
     cluster = KingbusCluster(world.directory / "cluster", program=old)
     world.started.append(cluster)
     cluster.start()
     first, *others = cluster.nodes
-    first.configure(auth={"token-file": str(token)})
     restart(first, THIS_TREE)
-    operator = Operator(first, {"KINGBUS_TOKEN_FILE": str(token)})
+    operator = Operator(first)
 
-    operator.was_told(operator.sees("version-old"), "upgrade this member")
-    operator.was_told(operator.sees("not-encrypted"), "upgrade the older members")
-    operator.was_told(operator.sees("auth-mixed"), "then upgrade the remaining members")
     seen = operator.sees("versions-differ")
     operator.was_told(seen, "upgrade the older members, one at a time")
     check = seen.choice("kingbus cluster upgrade-check")

@@ -1,4 +1,4 @@
-"""Members encrypt what they send each other, and a plain cluster moves over by itself.
+"""Members encrypt what they send each other.
 
 What crosses the loopback is captured with a packet socket, which needs the right to open one.
 """
@@ -7,20 +7,17 @@ import socket
 
 import pytest
 
-from tests.support import skips, workload
+from tests.support import skips
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode, use_https
 from tests.support.installations import Installation
-from tests.support.processes import THIS_TREE, Program
 from tests.support.raw_reader import drain
-from tests.support.scenes.member_tls import Capture, restart, tree_of, wait_required
+from tests.support.scenes.member_tls import Capture, wait_required
 from tests.support.servers import REPLICATION_PASSWORD
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
 pytestmark = pytest.mark.mysql
 
-PLAIN_VERSION = "3e3abc7"
-"""A commit whose members know no TLS between them."""
 ROW = "a row that everybody would like to read"
 CONTROL = b"what is sent plainly is seen"
 
@@ -92,23 +89,3 @@ def test_a_packet_capture_contains_no_rows_passwords_or_keys(
     for known in (ROW, REPLICATION_PASSWORD, LISTENER_PASSWORD, key, "INSERT INTO"):
         assert not capture.holds(known.encode()), known
     assert not capture.holds(bytes.fromhex(key))
-
-
-def test_a_plaintext_cluster_switches_to_tls_member_by_member(world: World, modern: Installation) -> None:
-    """Under load, with both kinds of members meanwhile."""
-    old = Program(tree=tree_of(PLAIN_VERSION, world.directory / "old"))
-    source = world.server(modern, "source", server_id=1)
-    workload.make_tables(source)
-    cluster = KingbusCluster(world.directory / "cluster", program=old)
-    world.started.append(cluster)
-    cluster.start()
-    cluster.start_receiver(source)
-    with workload.Writer(source, pause_seconds=0.01) as writer:
-        for node in cluster.nodes:
-            assert not any(each.metric("kingbus_peer_tls_required") for each in cluster.running)
-            writer.wait_for_more(20)
-            restart(node, THIS_TREE)
-            cluster.wait_for_gtids(source.gtid_executed(), source)
-        wait_required(cluster)
-        writer.wait_for_more(20)
-    cluster.wait_for_gtids(source.gtid_executed(), source)

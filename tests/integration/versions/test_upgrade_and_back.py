@@ -1,30 +1,26 @@
-"""Upgrades: one that stops half-way and goes back, and one of a released version."""
+"""Upgrades of the last release: one that stops half-way and goes back, and one that is finished."""
 
 import json
 from typing import Any
 
 import pytest
 
+from tests.drills.upgrade.releases import RELEASES
 from tests.support import workload
 from tests.support.alerting import watched
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, run_kingbus
 from tests.support.installations import Installation
-from tests.support.processes import THIS_TREE, Program
-from tests.support.scenes.member_tls import released, restart, tree_of, wait_required
+from tests.support.processes import THIS_TREE
+from tests.support.scenes.member_tls import program_of, restart
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
 pytestmark = [pytest.mark.mysql, pytest.mark.thorough]
 
-OLD_VERSION = "3e3abc7"
-"""A commit whose members know no TLS, tokens or new keys."""
-
 
 def test_single_member_can_be_upgraded_and_downgraded_under_load(world: World, modern: Installation) -> None:
-    """It leads meanwhile. What an older member would not understand is refused, with the reason, and leaves nothing
-    behind.
-    """
-    old = Program(tree=tree_of(OLD_VERSION, world.directory / "old"))
+    """It leads meanwhile, and the older members understand what it writes."""
+    old = program_of(RELEASES[-1], world.directory / "old")
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
     cluster = KingbusCluster(world.directory / "cluster", program=old)
@@ -45,9 +41,8 @@ def test_single_member_can_be_upgraded_and_downgraded_under_load(world: World, m
             assert cluster.leader() is node
             if program is THIS_TREE:
                 for words in ("key rotate", "ca rotate", "token create"):
-                    refused = node.command(*words.split())
-                    assert refused.returncode == 1, words
-                    assert "later version of kingbus than" in refused.stderr, words
+                    done = node.command(*words.split())
+                    assert done.returncode == 0, done.stderr
                 made = node.command("user", "create", "ana", "--role", "read")
                 assert made.returncode == 0, made.stderr
             writer.wait_for_more(20)
@@ -57,9 +52,9 @@ def test_single_member_can_be_upgraded_and_downgraded_under_load(world: World, m
 
 def test_documented_rolling_upgrade_works_from_the_previous_release(world: World, modern: Installation) -> None:
     """In the order of `cluster upgrade-check`, under load, with a replica at each node. The first member goes back
-    once, and an alert tells of the two versions. In the end members use TLS.
+    once, and an alert tells of the two versions.
     """
-    old = released(world.directory / "released")
+    old = program_of(RELEASES[-1], world.directory / "released")
     source = world.server(modern, "source", server_id=1)
     workload.make_tables(source)
     cluster = KingbusCluster(world.directory / "cluster", program=old)
@@ -102,7 +97,6 @@ def test_documented_rolling_upgrade_works_from_the_previous_release(world: World
             explain=checked,
         )
         alerts.wait_over("KingbusVersionsDiffer")
-        wait_required(cluster)
         writer.wait_for_more(20)
     for replica in replicas:
         replica.wait_for_gtids(source.gtid_executed())

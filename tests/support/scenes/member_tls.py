@@ -1,5 +1,6 @@
 """Captures traffic between members, and restarts them with other versions."""
 
+import re
 import socket
 import subprocess
 import sys
@@ -16,9 +17,8 @@ from tests.support.processes import Program
 from tests.support.waiting import wait_for
 
 ETH_P_ALL = 3
-RELEASED = "083203a"
-NEEDED_BY_RELEASED = "hypercorn[trio]>=0.17,<0.19"
-"""What today's environment lacks."""
+_HYPERCORN = "hypercorn[trio]>=0.17,<0.19"
+"""The first releases need it, and today's environment lacks it."""
 
 
 class Capture:
@@ -82,12 +82,13 @@ def tree_of(commit: str, directory: Path) -> Path:
     return directory
 
 
-def released(directory: Path) -> Program:
-    """The released version, with what it needs."""
-    tree = tree_of(RELEASED, directory)
-    command = ["pip", "install", "--quiet", "--target", str(tree), NEEDED_BY_RELEASED]
-    done = subprocess.run([sys.executable, "-m", *command], capture_output=True, text=True)
-    assert done.returncode == 0, done.stderr
+def program_of(commit: str, directory: Path) -> Program:
+    """Unpack any commit, with the packages that it needs."""
+    tree = tree_of(commit, directory)
+    if any(re.search(rb"(?m)^\s*(from|import) hypercorn", each.read_bytes()) for each in tree.rglob("*.py")):
+        command = ["pip", "install", "--quiet", "--target", str(tree), _HYPERCORN]
+        done = subprocess.run([sys.executable, "-m", *command], capture_output=True, text=True)
+        assert done.returncode == 0, done.stderr
     return Program(tree=tree)
 
 

@@ -29,7 +29,6 @@ USERS_OF_THE_ROOT = {
     "tests/integration/manual/test_installation.py",
     "tests/integration/manual/test_readme.py",
     "tests/process/test_kvstore_example.py",
-    "tests/support/baseline.py",
     "tests/support/image.py",
     "tests/support/processes.py",
     "tests/support/scenes/member_tls.py",
