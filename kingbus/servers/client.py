@@ -31,6 +31,7 @@ from kingbus.servers.hung_polls import waiting_for_hung_poll
 from kingbus.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
 from kingbus.servers.own_server import LoginOrigin
 from kingbus.servers.privileges import ALL_PRIVILEGES_GRANTS, Grants, PrivilegeRequirements
+from kingbus.servers.reader import ServerQueries
 from kingbus.servers.replica_status import ReplicaStatus, ReplicationThreadError
 from kingbus.servers.session_settings import apply_standard_session_settings
 from kingbus.servers.wire.commands import build_dump_by_gtid_set_command, by_position
@@ -147,7 +148,7 @@ def open_mysql_connection(
     return log_in(context)
 
 
-class BlockingDatabaseClient:
+class BlockingDatabaseClient(ServerQueries):
     """A blocking connection to a database server, which logs in on first use. It is not thread-safe.
 
     All methods block, and raise ServerConnectionLostError and ServerRefusedError.
@@ -278,16 +279,22 @@ class BlockingDatabaseClient:
         rows = self.ask(self.get_sql_dialect().replica_status_statement, seconds=seconds)
         return [self._add_parallel_worker_error(ReplicaStatus.from_status_row(row), seconds) for row in rows]
 
+    def read_executed_gtids(self) -> GtidSet:
+        """Read all that the server has executed; on MariaDB, up to the last GTID of each writer."""
+        if not self.get_sql_dialect().is_mariadb:
+            return GtidSet.parse(self.rows("SELECT @@GLOBAL.gtid_executed")[0][0])
+        logged, applied = self.rows("SELECT @@GLOBAL.gtid_binlog_state, @@GLOBAL.gtid_slave_pos")[0]
+        return GtidSet.parse(logged).union(GtidSet.parse(applied))
+
     def read_current_user_grants(self) -> Grants:
         """Read the logged-in user's privileges with SHOW GRANTS."""
         try:
-            # Remove the password hash that MariaDB appends to the lines of SHOW GRANTS.
-            lines = tuple(str(row[0]).split(" IDENTIFIED ")[0] for row in self.rows("SHOW GRANTS"))
+            lines = [row[0] for row in self.rows("SHOW GRANTS")]
         except ServerRefusedError as error:
             if error.code != _SKIP_GRANT_TABLES_ERROR_CODE:
                 raise
             return ALL_PRIVILEGES_GRANTS
-        return Grants(lines=lines, account=str(self.rows("SELECT CURRENT_USER()")[0][0]))
+        return Grants.from_shown_lines(lines, account=str(self.rows("SELECT CURRENT_USER()")[0][0]))
 
     def require_privileges(
         self,
@@ -299,9 +306,7 @@ class BlockingDatabaseClient:
         """Raise `error` if the logged-in user lacks one of the needed privileges. The error's hint has the GRANT
         statements that fix it.
         """
-        names = ("super_read_only", "version", *PROVIDER_VARIABLES)
-        rows = self.rows(f"SHOW GLOBAL VARIABLES WHERE Variable_name IN {names}")
-        shown = {str(name): str(value) for name, value in rows}
+        shown = self.variables(("super_read_only", "version", *PROVIDER_VARIABLES))
         provider = identify_provider(address=self.address, version=shown.get("version", ""), variables=shown)
         self.read_current_user_grants().require_privileges(
             needs,

@@ -11,16 +11,15 @@ import contextlib
 import select
 import socket
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine
 from functools import partial
 from ssl import SSLSocket
-from typing import Any, Final, cast
+from typing import Any, Concatenate, Final, cast
 
 import pymysql
 import trio
 from pymysql.connections import Connection
 
-from kingbus.binlog.gtid import GtidSet
 from kingbus.delay import own_delay
 from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address
 from kingbus.mysql.compression import CompressionAlgorithm
@@ -29,8 +28,8 @@ from kingbus.mysql.errors import ProtocolError
 from kingbus.mysql.versions import parse_server_version
 from kingbus.net import idle_reads, resolver
 from kingbus.pb.command_pb2 import TlsOptions
-from kingbus.problems import Problem
 from kingbus.security.secrets import Secret
+from kingbus.servers import stuck_commit
 from kingbus.servers.errors import (
     ReplicationImpossibleError,
     ServerError,
@@ -40,22 +39,17 @@ from kingbus.servers.errors import (
     SourceUnreachableError,
     naming_the_attempt,
 )
-from kingbus.servers.hourly_limits import QUERIES_LIMIT, HourlyLimits, PollBudget, read_hourly_limits
+from kingbus.servers.hourly_limits import QUERIES_LIMIT, PollBudget, read_hourly_limits
 from kingbus.servers.login_tokens import RdsTokens, explain_refused_token, require_tls_for_token
 from kingbus.servers.own_server import LoginOrigin
 from kingbus.servers.questions import STANDBY_WAIT_TIMEOUT_SECONDS, SourceQueries
 from kingbus.servers.reader import ServerQueries
 from kingbus.servers.server_info import (
     DEFAULT_SOURCE_TIMEOUT_SECONDS,
-    ReplicationState,
-    SourceInfo,
-    SourcePollResult,
-    SourceSettings,
     StandbyConnectionAccount,
 )
 from kingbus.servers.session_settings import apply_standard_session_settings
-from kingbus.servers.stuck_commit import is_commit_waited_for, wait_for_running_commit
-from kingbus.servers.survey import SourceConfigurationReport, read_binlog_filters, read_source_configuration_report
+from kingbus.servers.survey import read_binlog_filters, read_source_configuration_report
 from kingbus.servers.wire.commands import build_register_replica_body
 from kingbus.servers.wire.compressed_socket import CompressedSocket
 from kingbus.servers.wire.driver import (
@@ -97,6 +91,17 @@ _MISSING_PRIVILEGE_ERROR_CODES: Final = frozenset((1044, 1045, 1227))
 """The MySQL error codes with which different server versions refuse a user that lacks the privilege
 REPLICATION SLAVE.
 """
+
+
+def _in_thread[**P, T](
+    query: Callable[Concatenate[SourceQueries, P], T],
+) -> Callable[Concatenate[SourceConnection, P], Coroutine[Any, Any, T]]:
+    """Turn a blocking query into a method of `SourceConnection`, which runs it in a worker thread."""
+
+    async def run(self: SourceConnection, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return await self._run(lambda: query(self._questions, *args, **kwargs))
+
+    return run
 
 
 class SourceConnection:
@@ -239,15 +244,35 @@ class SourceConnection:
             if not self._connection.open:
                 raise
 
-    async def ask(self, *, replica_uuid: str, heartbeat_seconds: float) -> SourceInfo:
-        """Query the source's identity, settings and GTID sets, and set the session variables for a binlog dump, as a
-        real replica does before it registers.
-
-        Raises SourceUnreachableError and SourceRefusedError.
-        """
-        return await self._run(
-            lambda: self._questions.info(replica_uuid=replica_uuid, heartbeat_seconds=heartbeat_seconds)
-        )
+    # The queries of a source, under the names of their asynchronous forms.
+    ask = _in_thread(SourceQueries.info)
+    gtid_sets = _in_thread(SourceQueries.gtid_sets)
+    gtid_sets_at_once = _in_thread(SourceQueries.gtid_sets_at_once)
+    is_server = _in_thread(SourceQueries.is_server)
+    hourly_limits = _in_thread(read_hourly_limits)
+    has_purged = _in_thread(SourceQueries.has_purged)
+    introduce = _in_thread(SourceQueries.announce_replica_uuid)
+    settings = _in_thread(SourceQueries.query_source_settings)
+    is_read_only = _in_thread(SourceQueries.is_read_only)
+    query_start_time = _in_thread(SourceQueries.query_start_time)
+    exceeds_max_connections = _in_thread(SourceQueries.exceeds_max_connections)
+    extra_port = _in_thread(SourceQueries.extra_port)
+    find_login_lockout_problem = _in_thread(SourceQueries.find_login_lockout_problem)
+    pulse = _in_thread(SourceQueries.poll_commit_state)
+    light_pulse = _in_thread(SourceQueries.poll_lightly)
+    wait_for_running_commit = _in_thread(stuck_commit.wait_for_running_commit)
+    is_commit_waited_for = _in_thread(stuck_commit.is_commit_waited_for)
+    replication = _in_thread(SourceQueries.read_replication_state)
+    survey_source_settings = _in_thread(read_source_configuration_report)
+    newest_binlog_end = _in_thread(SourceQueries.newest_binlog_end)
+    binlog_filters = _in_thread(read_binlog_filters)
+    reaches_position = _in_thread(SourceQueries.reaches_position)
+    ends_at = _in_thread(SourceQueries.ends_at)
+    is_oldest_binlog_empty = _in_thread(SourceQueries.is_oldest_binlog_empty)
+    request_semi_sync = _in_thread(SourceQueries.request_semi_sync)
+    kill_previous_dump = _in_thread(SourceQueries.kill_previous_dump)
+    set_gtid_start_position = _in_thread(SourceQueries.set_gtid_start_position)
+    server_uuid = _in_thread(SourceQueries.server_uuid)
 
     @property
     def driver(self) -> DriverConnection:
@@ -260,67 +285,11 @@ class SourceConnection:
         used = self._parts._sock  # noqa: SLF001
         return isinstance(used.underlying_socket if isinstance(used, CompressedSocket) else used, SSLSocket)
 
-    async def gtid_sets(self) -> tuple[GtidSet, GtidSet, GtidSet]:
-        """Read the source's current gtid_executed, gtid_purged and gtid_owned."""
-        return await self._run(self._questions.gtid_sets)
-
-    async def gtid_sets_at_once(self) -> tuple[GtidSet, GtidSet, GtidSet]:
-        """Read the same in one statement. A transaction that commits meanwhile may be in none of the sets."""
-        return await self._run(self._questions.gtid_sets_at_once)
-
-    async def is_server(self, info: SourceInfo) -> bool:
-        """Return whether the connection has reached the server that `info` describes."""
-        return await self._run(lambda: self._questions.is_server(info))
-
-    async def hourly_limits(self) -> HourlyLimits | None:
-        """Read the account's hourly limits, or return None if the server does not show them."""
-        return await self._run(lambda: read_hourly_limits(self._questions))
-
-    async def has_purged(self, file: str) -> bool | None:
-        """Return whether the source has dropped a binlog file that it once had, or None if it does not tell."""
-        return await self._run(lambda: self._questions.has_purged(file))
-
-    async def introduce(self, *, replica_uuid: str) -> None:
-        """Set `@replica_uuid` at the source, on a connection that will register as a replica but will not request the
-        binlog.
-        """
-        await self._run(lambda: self._questions.announce_replica_uuid(replica_uuid))
-
-    async def settings(self) -> SourceSettings:
-        """Read the source's settings that can change without a restart, such as `gtid_mode`, binlog retention and
-        whether semi-sync is enabled.
-        """
-        return await self._run(self._questions.query_source_settings)
-
-    async def is_read_only(self) -> bool:
-        return await self._run(self._questions.is_read_only)
-
-    async def query_start_time(self) -> int:
-        return await self._run(self._questions.query_start_time)
-
     async def run_queries_in_thread[T](self, ask: Callable[[ServerQueries], T]) -> T:
         """Call `ask` in a worker thread, passing it an object that runs blocking queries on this connection, and return
         its result.
         """
         return await self._run(lambda: ask(self._questions))
-
-    async def exceeds_max_connections(self) -> bool:
-        """Return whether the source has more connections than `max_connections`, so that this one may be the extra
-        connection that is reserved for administrators.
-        """
-        return await self._run(self._questions.exceeds_max_connections)
-
-    async def extra_port(self) -> int:
-        """Return MariaDB's `extra_port`, which bypasses the server's thread pool, or 0 if there is none that the relay
-        can use.
-        """
-        return await self._run(self._questions.extra_port)
-
-    async def find_login_lockout_problem(self) -> Problem | None:
-        """Return a problem if the relay's account could not log in once the source has reached `max_connections`,
-        because it may not use the connection that is reserved for administrators.
-        """
-        return await self._run(self._questions.find_login_lockout_problem)
 
     async def prepare_as_spare(self) -> StandbyConnectionAccount:
         """Prepare this connection to stay open as a spare, which the relay uses if the source stops accepting logins.
@@ -350,40 +319,6 @@ class SourceConnection:
         finally:
             parts._read_timeout = usual  # noqa: SLF001
 
-    async def pulse(self) -> SourcePollResult:
-        """Poll whether the server accepts writes, and whether its commits wait for replicas."""
-        return await self._run(self._questions.poll_commit_state)
-
-    async def light_pulse(self, *, with_disk: bool) -> SourcePollResult:
-        """Poll the same with one query, and one more for the disk, unless the server has semi-sync on."""
-        return await self._run(lambda: self._questions.poll_lightly(with_disk=with_disk))
-
-    async def wait_for_running_commit(self) -> None:
-        """On MariaDB, wait while a commit is inside the storage engine. A cancellation leaves the session waiting."""
-        await self._run(lambda: wait_for_running_commit(self._questions))
-
-    async def is_commit_waited_for(self) -> bool:
-        return await self._run(lambda: is_commit_waited_for(self._questions))
-
-    async def replication(self, files: Sequence[str]) -> ReplicationState:
-        """Return whether the server is itself replicating from another server. `files` are binlog file names of its
-        possible sources, used to probe with SOURCE_POS_WAIT if the user may not run SHOW REPLICA STATUS.
-        """
-        return await self._run(lambda: self._questions.read_replication_state(files))
-
-    async def survey_source_settings(self) -> SourceConfigurationReport:
-        """Read the source's binlog, durability and semi-sync settings and its replicas, for the report of
-        `kingbus source check`.
-        """
-        return await self._run(lambda: read_source_configuration_report(self._questions))
-
-    async def newest_binlog_end(self) -> tuple[str, int]:
-        """Return the name and the size of the binlog file that the source is writing.
-
-        This needs the privilege REPLICATION CLIENT.
-        """
-        return await self._run(self._questions.newest_binlog_end)
-
     async def allow_long_pauses(self, seconds: int) -> None:
         """Keep the source from ending a dump that is not read, for so long.
 
@@ -391,40 +326,6 @@ class SourceConnection:
         """
         statement = f"SET SESSION net_write_timeout = {seconds}"
         await self._run(lambda: self._questions.run_first_accepted_statement(statement))
-
-    async def binlog_filters(self) -> dict[str, str] | None:
-        """Read the source's binlog filters, or return None if the account lacks REPLICATION CLIENT."""
-        return await self._run(lambda: read_binlog_filters(self._questions))
-
-    async def reaches_position(self, file: str, position: int) -> bool:
-        """Return whether the source's binary log reaches at least this file and position."""
-        return await self._run(lambda: self._questions.reaches_position(file, position))
-
-    async def ends_at(self, file: str, position: int) -> bool:
-        """Return whether the source's binary log ends exactly at this file and position."""
-        return await self._run(lambda: self._questions.ends_at(file, position))
-
-    async def is_oldest_binlog_empty(self) -> bool:
-        """Return whether the source's oldest binlog files have no transactions, so that a dump by GTID set would skip
-        them.
-        """
-        return await self._run(self._questions.is_oldest_binlog_empty)
-
-    async def request_semi_sync(self) -> str:
-        """Ask the source to use semi-sync replication on this connection. Return "source" or "master", whichever word
-        is in the installed plugin's name, or "" if there is no plugin.
-
-        From then on, a source with the plugin prefixes events with the two-byte semi-sync header, even while semi-sync
-        is disabled.
-        """
-        return await self._run(self._questions.request_semi_sync)
-
-    async def kill_previous_dump(self, server_id: int) -> None:
-        """On MariaDB, kill the binlog dump thread left over from the relay's previous connection.
-        Call this before starting semi-sync replication, because MariaDB's own cleanup of that thread can block all
-        logins.
-        """
-        await self._run(lambda: self._questions.kill_previous_dump(server_id))
 
     async def register(self, *, server_id: int, host: str, port: int, is_for_dump: bool = False) -> None:
         """Send COM_REGISTER_SLAVE. Raises SourcePrivilegeError if the user may not replicate.
@@ -458,17 +359,7 @@ class SourceConnection:
             if not (is_probe and code == _ER_UNKNOWN_ERROR):
                 raise
 
-    async def set_gtid_start_position(self, position: str) -> None:
-        """Send the relay's GTID position to MariaDB, so that the dump starts after that position."""
-        await self._run(lambda: self._questions.set_gtid_start_position(position))
-
     # The following methods support connections that forward a client's statements to the source.
-
-    async def server_uuid(self) -> str:
-        """Read the server's `server_uuid`. For MariaDB, which has none, return a substitute derived from
-        the server id.
-        """
-        return await self._run(self._questions.server_uuid)
 
     @property
     def thread_id_and_version(self) -> tuple[int, str]:

@@ -37,12 +37,6 @@ class Head:
     """Whether it has a transaction that MySQL does not send to a reader with GTIDs."""
 
 
-def list_files(server: AdminServerConnection) -> dict[str, int]:
-    """Return the size of each file, oldest first, or nothing if the account may not list them."""
-    rows = server.run_first_accepted_statement("SHOW BINARY LOGS") or ()
-    return {str(row["Log_name"]): int(row["File_size"]) for row in rows}
-
-
 def read_heads(
     server: AdminServerConnection, files: Mapping[str, int], facts: DatabaseServerFacts, *, by_gtid: bool
 ) -> Iterator[Head]:

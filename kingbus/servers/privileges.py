@@ -177,6 +177,11 @@ class Grants:
     lines: Sequence[str] = ()
     account: str = ""
 
+    @classmethod
+    def from_shown_lines(cls, lines: Iterable[object], *, account: str) -> Grants:
+        """Take the lines of SHOW GRANTS, without the password hash that MariaDB appends to them."""
+        return cls(lines=tuple(str(line).split(" IDENTIFIED ")[0] for line in lines), account=account)
+
     def has_privilege(self, privilege: str, level: QualifiedTableName = GLOBAL_PRIVILEGE_LEVEL) -> bool:
         """Return whether the account has `privilege` or ALL PRIVILEGES on all of `level`, which is a table, a schema or
         `*.*`. Privileges implied by SUPER do not count.

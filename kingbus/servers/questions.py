@@ -184,6 +184,8 @@ class SourceQueries(ServerQueries):
     def info(self, *, replica_uuid: str, heartbeat_seconds: float) -> SourceInfo:
         """Query the source's identity, settings and GTID sets, and set the session variables for a binlog dump, as a
         real replica does before it registers.
+
+        Raises SourceUnreachableError and SourceRefusedError.
         """
         period = int(heartbeat_seconds * 1_000_000_000)
         # Set each user variable under its `master` and its `source` name, because older servers know only the first.
@@ -241,7 +243,6 @@ class SourceQueries(ServerQueries):
         shown = self._read_global_variables(
             (*_SETTING_VARIABLES, *_PLACE_VARIABLES, _GROUP_NAME_VARIABLE, _ENGINE_VARIABLE, *of_relay)
         )
-        settings = self._complete_settings(shown)
         # SHOW VARIABLES cuts long values.
         waived, by_position, copies = (
             self._query_single_value(f"SELECT @@GLOBAL.{name}") if shown.get(name) else "" for name in of_relay
@@ -268,15 +269,8 @@ class SourceQueries(ServerQueries):
             clock_read_between=(asked_at, answered_at),
             max_binlog_size=int(binlog_size) if binlog_size.isdigit() else 0,
             read_only=read_only not in _READ_ONLY_OFF_VALUES,
-            variables=settings.variables,
-            unlogged=settings.unlogged,
-            provider=settings.provider,
-            logs_replica_updates=settings.logs_replica_updates,
-            group=settings.group,
-            binlog_retention_seconds=settings.binlog_retention_seconds,
-            has_semi_sync=settings.has_semi_sync,
-            semi_sync=settings.semi_sync,
         )
+        info = self._add_settings(info, shown)
         return self._add_mariadb_details(info) if is_mariadb else info
 
     def prepare_as_spare(self) -> StandbyConnectionAccount:
@@ -322,7 +316,8 @@ class SourceQueries(ServerQueries):
         return True
 
     def exceeds_max_connections(self) -> bool:
-        """Return whether the server has more connections than `max_connections`, counting this connection.
+        """Return whether the server has more connections than `max_connections`, counting this connection. It may
+        then be the extra connection that is reserved for administrators.
 
         Return False if the server does not report these values, or reports a limit of 0 as another kingbus relay does.
         """
@@ -360,9 +355,8 @@ class SourceQueries(ServerQueries):
         rows = self.run_first_accepted_statement("SHOW GRANTS")
         if not rows:
             return None
-        # Remove the password hash that MariaDB appends to the lines of SHOW GRANTS.
-        lines = [str(line).split(" IDENTIFIED ")[0] for row in rows for line in row.values()]
-        grants = Grants(lines=lines, account=self._query_single_value("SELECT CURRENT_USER()"))
+        lines = (line for row in rows for line in row.values())
+        grants = Grants.from_shown_lines(lines, account=self._query_single_value("SELECT CURRENT_USER()"))
         found = max_connections_lockout_problem(
             self._address, grants, ReplicationSqlDialect.from_version_string(self.version)
         )
@@ -372,7 +366,7 @@ class SourceQueries(ServerQueries):
 
     def kill_previous_dump(self, server_id: int) -> None:
         """On MariaDB, kill the binlog dump thread of the relay's previous connection, which is found by the GET_LOCK
-        lock that it holds. Then take that lock for this session.
+        lock that it holds. Then take that lock for this session. Call this before starting semi-sync replication.
 
         MariaDB would end the old thread by itself. But if the old connection's host has vanished, the server waits for
         that socket with its session list locked, and accepts no login until TCP times out.
@@ -463,7 +457,10 @@ class SourceQueries(ServerQueries):
             self._selected = {}
 
     def poll_lightly(self, *, with_disk: bool) -> SourcePollResult:
-        """Poll the same, but leave it to `query_source_settings` to find a new plugin, and skip unused semi-sync."""
+        """Poll the same, but leave it to `query_source_settings` to find a new plugin, and skip unused semi-sync.
+
+        This takes one query, and one more for the disk, unless the server has semi-sync on.
+        """
         more = (_CLOCK, *(_MARIADB_FACTS if self._flavor == MARIADB else ()))
         try:
             variables = self._select_for_poll(*more, may_lack_plugin=not self._has_semi_sync_plugin)
@@ -553,7 +550,7 @@ class SourceQueries(ServerQueries):
 
     def announce_replica_uuid(self, replica_uuid: str) -> None:
         """Set the user variables `@slave_uuid` and `@replica_uuid`, by which a MySQL source identifies the replica on
-        this connection.
+        this connection. A connection that registers as a replica without `info` needs this.
         """
         self.rows(f"SET @slave_uuid = '{replica_uuid}', @replica_uuid = '{replica_uuid}'")
 
@@ -564,16 +561,18 @@ class SourceQueries(ServerQueries):
         until, answers = self._last_poll
         self._selected = answers if time.monotonic() < until else {}
         try:
-            settings = self._complete_settings(self._read_global_variables((*_SETTING_VARIABLES, _GROUP_NAME_VARIABLE)))
+            shown = self._read_global_variables((*_SETTING_VARIABLES, _GROUP_NAME_VARIABLE))
+            gtid_mode = "ON" if self._flavor == MARIADB else shown.get("gtid_mode", "OFF").upper()
+            settings = self._add_settings(SourceSettings(gtid_mode=gtid_mode), shown)
             return replace(settings, clock=int(self._query_single_value(f"SELECT {_CLOCK}")))
         finally:
             self._selected = {}
 
-    def _complete_settings(self, shown: dict[str, str]) -> SourceSettings:
+    def _add_settings[T: SourceSettings](self, known: T, shown: dict[str, str]) -> T:
         values = {name: value for name, value in shown.items() if name in _SETTING_VARIABLES}
         logs = {name: values.pop(name) for name in LOG_REPLICA_UPDATES_NAMES if name in values}
         is_off = "OFF" in logs.values()
-        gtid_mode = values.pop("gtid_mode", "OFF").upper()
+        values.pop("gtid_mode", None)
         of_expiry = {name: values.pop(name) for name in expiry.BINLOG_RETENTION_VARIABLES if name in values}
         provider = identify_provider(address=self._address, version=self.version, variables=of_expiry)
         self.is_managed = provider is not None
@@ -584,8 +583,8 @@ class SourceQueries(ServerQueries):
         if self._flavor != MARIADB and (self._is_spare or shown.get(_GROUP_NAME_VARIABLE) or not self._is_group_unused):
             group = self._group = self._query_replication_group()
             self._is_group_unused = group is None or not (group.members or group.is_writable_outside_group)
-        return SourceSettings(
-            gtid_mode="ON" if self._flavor == MARIADB else gtid_mode,
+        return replace(
+            known,
             variables=values,
             unlogged=next(iter(logs)) if is_off and self._is_also_replica() else "",
             provider=provider,
@@ -728,6 +727,7 @@ class SourceQueries(ServerQueries):
         return (GtidSet.parse(self._query_single_value("SELECT @@GLOBAL.GTID_EXECUTED")), purged, owned)
 
     def gtid_sets_at_once(self) -> tuple[GtidSet, GtidSet, GtidSet]:
+        """Read the same in one statement. A transaction that commits meanwhile may be in none of the sets."""
         self._selected = self._select_at_once(_MARIADB_GTID_SETS if self._flavor == MARIADB else _MYSQL_GTID_SETS)
         try:
             return self.gtid_sets()
@@ -776,7 +776,10 @@ class SourceQueries(ServerQueries):
         return value.decode() if isinstance(value, bytes) else str(value)
 
     def newest_binlog_end(self) -> tuple[str, int]:
-        """Return the name and the size of the binlog file that the source is writing."""
+        """Return the name and the size of the binlog file that the source is writing.
+
+        This needs the privilege REPLICATION CLIENT.
+        """
         try:
             rows = self.rows("SHOW BINARY LOG STATUS")
         except ServerError as error:
@@ -876,6 +879,9 @@ class SourceQueries(ServerQueries):
     def request_semi_sync(self) -> str:
         """Ask the source to use semi-sync replication on this connection. Return "source" or "master", whichever word
         is in the installed plugin's name, or "" if there is no plugin.
+
+        From then on, a source with the plugin prefixes events with the two-byte semi-sync header, even while semi-sync
+        is disabled.
         """
         # Try the variable names of both the new and the old semi-sync plugin, because each plugin knows only its own.
         for name in ("source", "master"):

@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from kingbus.mysql.versions import parse_server_version
 from kingbus.servers.errors import ServerRefusedError, SourceBusyError
 from kingbus.servers.semi_sync import SEMI_SYNC_VARIABLE_PREFIX, SemiSyncState, parse_semi_sync_state
 
@@ -75,6 +76,23 @@ class ServerQueries(ABC):
     def add_semi_sync_status(self, variables: Mapping[str, str]) -> SemiSyncState | None:
         status = self.show_global_values(f"STATUS LIKE '{SEMI_SYNC_VARIABLE_PREFIX}%'") if variables else {}
         return parse_semi_sync_state(variables, status)
+
+    def list_binlog_files(self) -> dict[str, int]:
+        """Return the size of each file, oldest first, or nothing if the account may not list them."""
+        rows = self.run_first_accepted_statement("SHOW BINARY LOGS") or ()
+        return {str(row["Log_name"]): int(row["File_size"]) for row in rows}
+
+    def list_replicas(self, version: str) -> dict[int, tuple[str, int]] | None:
+        """Return the host and port that each replica has reported, by its server id. Return None if the account may not
+        list them, or if the statement can crash a server of this `version`.
+        """
+        if parse_server_version(version).keeps_dead_replica_entries:
+            return None
+        rows = self.run_first_accepted_statement("SHOW REPLICAS", "SHOW SLAVE HOSTS")
+        if rows is None:
+            return None
+        named = ({name.lower(): value for name, value in row.items()} for row in rows)
+        return {int(row["server_id"]): (row["host"], row["port"]) for row in named}
 
     def query_start_time(self) -> int:
         """Return the Unix time at which the server started, or 0 if that is unknown.

@@ -12,7 +12,6 @@ from kingbus.servers.dialect import ReplicationSqlDialect, quoted
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
 from kingbus.servers.privileges import Grants
-from kingbus.servers.reader import ServerQueries
 from kingbus.texts import quote_shell_word
 
 _ER_NOT_SUPPORTED_YET: Final = 1235
@@ -66,7 +65,7 @@ class OperatorAccount:
         )
 
 
-class AdminServerConnection(BlockingDatabaseClient, ServerQueries):
+class AdminServerConnection(BlockingDatabaseClient):
     """A blocking connection to a MySQL or MariaDB server, logged in with the operator's administrative account. It is
     not thread-safe.
 

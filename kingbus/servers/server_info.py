@@ -57,7 +57,7 @@ class SourceSettings:
     """
 
     gtid_mode: str
-    variables: Mapping[str, str]
+    variables: Mapping[str, str] = field(default_factory=dict)
     """Selected global variables of the source, by name. The relay reports the same values to replicas that query these
     variables.
     """
@@ -82,7 +82,7 @@ class SourceSettings:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class SourceInfo:
+class SourceInfo(SourceSettings):
     """The identity, settings and GTID sets of a source server, as read just before the relay requests its binlog on the
     same connection.
     """
@@ -91,7 +91,6 @@ class SourceInfo:
     version: str
     server_id: int
     server_uuid: str
-    gtid_mode: str
     has_binlog: bool
     gtid_executed: GtidSet
     gtid_purged: GtidSet
@@ -115,15 +114,6 @@ class SourceInfo:
     """The source's `max_binlog_size` in bytes, or 0 if unknown."""
     read_only: bool = False
     """Whether the source is read-only, so that only replication and administrators can write."""
-    variables: Mapping[str, str] = field(default_factory=dict)
-    unlogged: str = ""
-    provider: Provider | None = None
-    logs_replica_updates: bool = True
-    group: ReplicationGroup | None = None
-    binlog_retention_seconds: int = 0
-    has_semi_sync: bool = False
-    semi_sync: bool = True
-    """Whether semi-sync is enabled on the source. This is also true if the source has no semi-sync plugin."""
     position: MariadbGtidPosition = field(default_factory=lambda: MariadbGtidPosition({}))
     """For MariaDB, the most recently logged GTID of each replication domain, which need not have the highest sequence
     number.
@@ -239,7 +229,7 @@ def compute_binlog_expiry_seconds(variables: Mapping[str, str]) -> int:
     return 0
 
 
-def source_setting_warnings(info: SourceInfo | SourceSettings) -> tuple[str, ...]:
+def source_setting_warnings(info: SourceSettings) -> tuple[str, ...]:
     """Return a warning if the source is itself a replica with `log_replica_updates=OFF`, because the transactions that
     it applies then never reach the relay.
     """

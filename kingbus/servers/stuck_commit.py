@@ -12,7 +12,7 @@ _SNAPSHOT_STATEMENT: Final = "START TRANSACTION READ ONLY, WITH CONSISTENT SNAPS
 
 
 def wait_for_running_commit(source: SourceQueries) -> None:
-    """Block while a commit is inside the storage engine."""
+    """Block while a commit is inside the storage engine. A cancellation leaves the session waiting."""
     if source.run_first_accepted_statement(_SNAPSHOT_STATEMENT) is not None:
         source.run_first_accepted_statement("ROLLBACK")
 

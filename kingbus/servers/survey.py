@@ -6,11 +6,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from kingbus.mysql.versions import parse_server_version
+from kingbus.mysql.providers import Provider, identify_provider
 from kingbus.servers import expiry
 from kingbus.servers.questions import SourceQueries
 from kingbus.servers.semi_sync import SemiSyncState
-from kingbus.servers.server_info import BINLOG_FILTER_NAMES
+from kingbus.servers.server_info import BINLOG_FILTER_NAMES, SourceInfo
 
 _SOURCE_CHECK_VARIABLES: Final = (
     *expiry.BINLOG_RETENTION_VARIABLES,
@@ -33,6 +33,7 @@ class SourceConfigurationReport:
     configured.
     """
 
+    info: SourceInfo
     variables: Mapping[str, str]
     tls_version: str
     """The TLS version of the connection; "" without TLS."""
@@ -49,30 +50,30 @@ class SourceConfigurationReport:
     """RDS's `binlog retention hours`, as text; None if the user may not read it."""
     semi_sync: SemiSyncState | None = None
 
+    @property
+    def provider(self) -> Provider | None:
+        """The server's provider. The procedure of RDS is one more sign, which only this check looks for."""
+        found = identify_provider(address=self.info.address, version=self.info.version, variables=self.variables)
+        return Provider.RDS if self.is_rds and found is not Provider.AURORA else found
 
-def read_source_configuration_report(questions: SourceQueries) -> SourceConfigurationReport:
+
+def read_source_configuration_report(questions: SourceQueries, info: SourceInfo) -> SourceConfigurationReport:
     """Read the settings, replicas and filters of a source for an operator's check. This call blocks."""
     variables = questions.variables(_SOURCE_CHECK_VARIABLES)
     encryption = questions.rows("SHOW SESSION STATUS LIKE 'Ssl_version'")
-    replicas = None
-    if not parse_server_version(questions.version).keeps_dead_replica_entries:
-        replicas = questions.run_first_accepted_statement("SHOW REPLICAS", "SHOW SLAVE HOSTS")
+    replicas = questions.list_replicas(info.version)
     filters = read_binlog_filters(questions)
     retention = questions.query_rds_retention_hours()
     return SourceConfigurationReport(
+        info=info,
         variables=variables,
         tls_version=str(encryption[0][1]) if encryption else "",
-        replicas=None if replicas is None else _replica_addresses_by_id(replicas),
+        replicas=None if replicas is None else {each: f"{host}:{port}" for each, (host, port) in replicas.items()},
         filters=filters,
         is_rds=retention is not None or expiry.is_rds(variables),
         rds_binlog_retention_hours=retention,
         semi_sync=questions.semi_sync(),
     )
-
-
-def _replica_addresses_by_id(rows: Sequence[dict[str, Any]]) -> dict[int, str]:
-    named = ({name.lower(): value for name, value in row.items()} for row in rows)
-    return {int(row["server_id"]): f"{row['host']}:{row['port']}" for row in named}
 
 
 def read_binlog_filters(questions: SourceQueries) -> dict[str, str] | None:

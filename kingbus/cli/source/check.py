@@ -122,14 +122,14 @@ async def _run_source_checks(
 
     info = await connection.ask(replica_uuid=str(uuid4()), heartbeat_seconds=SOURCE_HEARTBEAT_PERIOD_SECONDS)
     clock = time.time()
-    survey = await connection.survey_source_settings()
+    survey = await connection.survey_source_settings(info)
     limits = await connection.hourly_limits() if info.waived_gtids is None else None
     right = SettingCheckResult(name="privileges", value="REPLICATION SLAVE")
     try:
         await connection.register(server_id=generate_temporary_server_id(), host=socket.gethostname(), port=0)
     except SourceRefusedError as error:
         right = _describe_refusal("privileges", error)
-    checks = check_source_settings(info, survey, clock=clock, own_id=own_id, mode=mode, flavor=flavor)
+    checks = check_source_settings(survey, clock=clock, own_id=own_id, mode=mode, flavor=flavor)
     return info, [right, *check_hourly_limits(limits), *checks]
 
 

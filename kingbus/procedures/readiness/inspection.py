@@ -170,4 +170,4 @@ async def _run_source_setting_checks(account: OperatorAccount, address: str, mod
     with closing(connection):
         info = await connection.ask(replica_uuid=str(uuid4()), heartbeat_seconds=SOURCE_HEARTBEAT_PERIOD_SECONDS)
         clock = time.time()
-        return check_source_settings(info, await connection.survey_source_settings(), clock=clock, mode=mode)
+        return check_source_settings(await connection.survey_source_settings(info), clock=clock, mode=mode)

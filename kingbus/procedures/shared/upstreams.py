@@ -42,11 +42,8 @@ _MARIADB_GTID_PATTERN: Final = re.compile(r"(\d+)-(\d+)-(\d+)")
 
 def executed_at(server: AdminServerConnection) -> GtidSet:
     """Read a server's executed GTIDs, including commits that wait for semi-sync."""
-    if not server.get_sql_dialect().is_mariadb:
-        owned = parse_gtid_owned(server.rows("SELECT @@GLOBAL.gtid_owned")[0][0])
-        return owned.union(GtidSet.parse(server.rows("SELECT @@GLOBAL.gtid_executed")[0][0]))
-    both = "SELECT @@GLOBAL.gtid_binlog_state, @@GLOBAL.gtid_slave_pos"
-    return GtidSet.parse(",".join(filter(None, server.rows(both)[0])))
+    owned = "" if server.get_sql_dialect().is_mariadb else server.rows("SELECT @@GLOBAL.gtid_owned")[0][0]
+    return parse_gtid_owned(owned).union(server.read_executed_gtids())
 
 
 def read_reported_host_and_port(server: AdminServerConnection) -> str:

@@ -156,12 +156,8 @@ class Session:
             client.require_privileges(needs, tables=tables)
 
     def read_executed_gtids(self) -> GtidSet:
-        names = ("binlog_state", "slave_pos") if self.is_mariadb else ("executed",)
-        found = GtidSet()
-        for name in names:
-            for part in self.query_rows(f"SELECT @@GLOBAL.gtid_{name}")[0][0].split(","):
-                found.update(GtidSet.parse(part.strip()))
-        return found
+        with self._exclusive_client() as client:
+            return client.read_executed_gtids()
 
     def list_replication_sources(self) -> list[str]:
         """List the addresses of the servers from which the target server replicates."""

@@ -18,7 +18,6 @@ from kingbus.mysql.providers import (
     SUGGESTED_RETENTION_SECONDS,
     Provider,
     advise_longer_retention,
-    identify_provider,
 )
 from kingbus.mysql.versions import parse_server_version
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
@@ -99,13 +98,7 @@ class SettingCheckResult:
 
 
 def check_source_settings(
-    info: SourceInfo,
-    survey: SourceConfigurationReport,
-    *,
-    clock: float,
-    own_id: int = 0,
-    mode: str = GTID_MODE,
-    flavor: str = "",
+    survey: SourceConfigurationReport, *, clock: float, own_id: int = 0, mode: str = GTID_MODE, flavor: str = ""
 ) -> list[SettingCheckResult]:
     """Run all checks of a source's settings, for a login that is allowed to replicate.
 
@@ -113,17 +106,17 @@ def check_source_settings(
     chosen yet. `flavor` is the expected server flavor, if any.
     """
     config = SourceConfig(mode=mode, flavor=flavor)
-    known = RelaySourceState(config=config, choice=SourceChoice(address=info.address), relay_server_id=own_id)
+    known = RelaySourceState(config=config, choice=SourceChoice(address=survey.info.address), relay_server_id=own_id)
     # No relay is asked here, so its commands are not offered. The check's own hint names --mode.
-    refused = dict(iter_settings_blocking_replication(replace(known, is_empty=False), info))
+    refused = dict(iter_settings_blocking_replication(replace(known, is_empty=False), survey.info))
     decision = decide_source_action(
-        known, CandidateServerReport(address=info.address, info=info), SourceDecisionContext()
+        known, CandidateServerReport(address=survey.info.address, info=survey.info), SourceDecisionContext()
     )
     if decision.code == SourceDecisionCode.CUT_OFF:
         refused["replication_group"] = decision.cause
     return [
         replace(check, verdict=VERDICT_ERROR, problem=refused[check.name]) if check.name in refused else check
-        for check in _run_setting_checks(info, survey, clock=clock, own_id=own_id, mode=mode)
+        for check in _run_setting_checks(survey, clock=clock, own_id=own_id, mode=mode)
     ]
 
 
@@ -146,73 +139,74 @@ def check_hourly_limits(limits: HourlyLimits | None) -> Iterator[SettingCheckRes
 
 
 def _run_setting_checks(
-    info: SourceInfo, survey: SourceConfigurationReport, *, clock: float, own_id: int, mode: str
+    survey: SourceConfigurationReport, *, clock: float, own_id: int, mode: str
 ) -> Iterator[SettingCheckResult]:
+    info = survey.info
     is_mariadb = info.flavor == MARIADB
     yield SettingCheckResult(name="version", value=info.version)
     yield SettingCheckResult(
         name="log_bin",
         value="ON" if info.has_binlog else "OFF",
-        hint="" if info.has_binlog else _format_enable_binlog_hint(info, survey),
-        wanted={} if info.has_binlog else _my_cnf_options_unless_managed(info, survey, log_bin="binlog"),
+        hint="" if info.has_binlog else _format_enable_binlog_hint(survey),
+        wanted={} if info.has_binlog else _my_cnf_options_unless_managed(survey, log_bin="binlog"),
     )
     if is_mariadb:
-        yield _check_gtid_strict_mode(info, survey)
+        yield _check_gtid_strict_mode(survey)
     else:
-        yield _check_gtid_mode(info, survey, mode)
+        yield _check_gtid_mode(survey, mode)
         yield SettingCheckResult(name="server_uuid", value=info.server_uuid)
-    yield _check_server_id(info, survey, own_id)
+    yield _check_server_id(survey, own_id)
     if not info.has_binlog:
         return  # Skip the remaining checks, which all concern the binary log.
-    yield from _check_replication_group_membership(info, survey)
-    yield from _check_log_replica_updates(info, survey)
-    yield from _check_binlog_format_and_filters(info, survey)
-    yield _check_binlog_retention(info, survey)
-    yield from _check_durability_settings(info, survey)
-    yield _check_semi_sync_settings(info, survey, own_id)
-    yield _check_tls_encryption(info, survey)
+    yield from _check_replication_group_membership(survey)
+    yield from _check_log_replica_updates(survey)
+    yield from _check_binlog_format_and_filters(survey)
+    yield _check_binlog_retention(survey)
+    yield from _check_durability_settings(survey)
+    yield _check_semi_sync_settings(survey, own_id)
+    yield _check_tls_encryption(survey)
     yield _check_clock_skew(info, clock)
 
 
-def _format_enable_binlog_hint(info: SourceInfo, survey: SourceConfigurationReport) -> str:
+def _format_enable_binlog_hint(survey: SourceConfigurationReport) -> str:
     """Return advice on switching the binary log on. Cloud providers have no `log_bin` parameter, so each needs its own
     advice.
     """
-    provider = _identify_provider(info, survey)
+    provider = survey.provider
     if provider is Provider.AURORA:
         return (
-            f"{_format_set_variable_hint(info, survey, 'binlog_format', 'ROW')} Reboot the Aurora "
+            f"{_format_set_variable_hint(survey, 'binlog_format', 'ROW')} Reboot the Aurora "
             "cluster, and use its writer endpoint as the source."
         )
     if provider is Provider.RDS:
         return "Switch on automated backups for the RDS instance, with a backup retention period above 0."
     if provider is Provider.CLOUD_SQL:
         return "gcloud sql instances patch NAME --enable-bin-log"
-    return f"Set log_bin in {_name_start_options(info, survey)}, and restart the source."
+    return f"Set log_bin in {_name_start_options(survey)}, and restart the source."
 
 
-def _check_gtid_mode(info: SourceInfo, survey: SourceConfigurationReport, mode: str) -> SettingCheckResult:
-    value = info.gtid_mode.upper() or "OFF"
+def _check_gtid_mode(survey: SourceConfigurationReport, mode: str) -> SettingCheckResult:
+    value = survey.info.gtid_mode.upper() or "OFF"
     if value != "ON" and mode == FILE_POSITION_MODE:
-        needing = "An undo needs" if _identify_provider(info, survey) else "Guards, promotions and undo need"
+        needing = "An undo needs" if survey.provider else "Guards, promotions and undo need"
         hint = f"{needing} GTIDs; {SWITCH_GTIDS_ON_HINT}"
         return SettingCheckResult(name="gtid_mode", value=value, hint=hint)
     steps = (
         "Online, step by step: SET GLOBAL enforce_gtid_consistency = ON, then gtid_mode = OFF_PERMISSIVE, "
         "ON_PERMISSIVE and ON; and both in its configuration file. Or relay it without GTIDs: --mode position"
     )
-    if place := _cloud_settings_location(info, survey):
+    if place := _cloud_settings_location(survey):
         steps = (
             f"In {place}, step by step: enforce_gtid_consistency = ON, then gtid_mode = "
             "OFF_PERMISSIVE, ON_PERMISSIVE and ON. Or relay it without GTIDs: --mode position"
         )
     if value == "ON":
         return SettingCheckResult(name="gtid_mode", value=value)
-    wanted = _my_cnf_options_unless_managed(info, survey, gtid_mode="ON", enforce_gtid_consistency="ON")
+    wanted = _my_cnf_options_unless_managed(survey, gtid_mode="ON", enforce_gtid_consistency="ON")
     return SettingCheckResult(name="gtid_mode", value=value, hint=steps, wanted=wanted)
 
 
-def _check_gtid_strict_mode(info: SourceInfo, survey: SourceConfigurationReport) -> SettingCheckResult:
+def _check_gtid_strict_mode(survey: SourceConfigurationReport) -> SettingCheckResult:
     value = survey.variables.get("gtid_strict_mode", "")
     if value != "OFF":
         return SettingCheckResult(name="gtid_strict_mode", value=value)
@@ -222,12 +216,13 @@ def _check_gtid_strict_mode(info: SourceInfo, survey: SourceConfigurationReport)
         verdict=VERDICT_WARNING,
         problem="a write at a replica may reuse a GTID sequence number, and replicas with "
         "gtid_strict_mode=ON stop at that transaction",
-        hint=_format_set_variable_hint(info, survey, "gtid_strict_mode", "ON"),
-        wanted=_my_cnf_options_unless_managed(info, survey, gtid_strict_mode="ON"),
+        hint=_format_set_variable_hint(survey, "gtid_strict_mode", "ON"),
+        wanted=_my_cnf_options_unless_managed(survey, gtid_strict_mode="ON"),
     )
 
 
-def _check_server_id(info: SourceInfo, survey: SourceConfigurationReport, own_id: int) -> SettingCheckResult:
+def _check_server_id(survey: SourceConfigurationReport, own_id: int) -> SettingCheckResult:
+    info = survey.info
     other = (survey.replicas or {}).get(own_id, "") if own_id else ""
     value = str(info.server_id)
     if info.server_id == 0:
@@ -260,14 +255,13 @@ def _check_server_id(info: SourceInfo, survey: SourceConfigurationReport, own_id
             verdict=VERDICT_UNKNOWN,
             problem="this user may not list the source's replicas, to check whether one has "
             f"the relay's server id {own_id}",
-            hint=_format_missing_privilege_hint(info, survey, right),
+            hint=_format_missing_privilege_hint(survey, right),
         )
     return SettingCheckResult(name="server_id", value=value)
 
 
-def _check_replication_group_membership(
-    info: SourceInfo, survey: SourceConfigurationReport
-) -> Iterator[SettingCheckResult]:
+def _check_replication_group_membership(survey: SourceConfigurationReport) -> Iterator[SettingCheckResult]:
+    info = survey.info
     name = "replication_group"
     if info.is_galera:
         yield SettingCheckResult(name=name, value="Galera")
@@ -292,7 +286,7 @@ def _check_replication_group_membership(
         )
 
 
-def _check_log_replica_updates(info: SourceInfo, survey: SourceConfigurationReport) -> Iterator[SettingCheckResult]:
+def _check_log_replica_updates(survey: SourceConfigurationReport) -> Iterator[SettingCheckResult]:
     """Check that `log_replica_updates` is ON if the server is itself a replica.
 
     MariaDB gets the warning even if it is not a replica yet. It may become one after a failover and could then not be
@@ -301,8 +295,8 @@ def _check_log_replica_updates(info: SourceInfo, survey: SourceConfigurationRepo
     name = next((each for each in LOG_REPLICA_UPDATES_NAMES if each in survey.variables), "")
     if not name:
         return
-    value, problems = survey.variables[name], list(source_setting_warnings(info))
-    if value == "OFF" and info.flavor == MARIADB:
+    value, problems = survey.variables[name], list(source_setting_warnings(survey.info))
+    if value == "OFF" and survey.info.flavor == MARIADB:
         problems.append(_LOG_REPLICA_UPDATES_OFF_WARNING)
     if not problems:
         yield SettingCheckResult(name=name, value=value)
@@ -312,8 +306,8 @@ def _check_log_replica_updates(info: SourceInfo, survey: SourceConfigurationRepo
         value=value,
         verdict=VERDICT_WARNING,
         problem="; ".join(problems),
-        hint=f"Set {name} = ON in {_name_start_options(info, survey)}, and restart the source.",
-        wanted=_my_cnf_options_unless_managed(info, survey, **{name: "ON"}),
+        hint=f"Set {name} = ON in {_name_start_options(survey)}, and restart the source.",
+        wanted=_my_cnf_options_unless_managed(survey, **{name: "ON"}),
     )
 
 
@@ -325,15 +319,13 @@ _RECOMMENDED_BINLOG_VALUES: Final = {
 """Maps each binlog variable to its recommended value, and to the consequence of any other value."""
 
 
-def _check_binlog_format_and_filters(
-    info: SourceInfo, survey: SourceConfigurationReport
-) -> Iterator[SettingCheckResult]:
+def _check_binlog_format_and_filters(survey: SourceConfigurationReport) -> Iterator[SettingCheckResult]:
     """Check the source's `binlog_format`, `binlog_row_image`, `binlog_checksum`, `binlog_row_metadata` and binlog
     filters, and yield a result for each.
     """
     for name, (right, problem) in _RECOMMENDED_BINLOG_VALUES.items():
-        yield from _check_variable_has_advised_value(info, survey, name, right, problem)
-    yield from _check_binlog_row_metadata(info, survey)
+        yield from _check_variable_has_advised_value(survey, name, right, problem)
+    yield from _check_binlog_row_metadata(survey)
     if survey.filters is None:
         yield SettingCheckResult(
             name="binlog_filters",
@@ -341,7 +333,7 @@ def _check_binlog_format_and_filters(
             verdict=VERDICT_UNKNOWN,
             problem="this user lacks the privilege to see whether the source has binlog_do_db or binlog_ignore_db set",
             hint=_format_missing_privilege_hint(
-                info, survey, "BINLOG MONITOR" if info.flavor == MARIADB else "REPLICATION CLIENT"
+                survey, "BINLOG MONITOR" if survey.info.flavor == MARIADB else "REPLICATION CLIENT"
             ),
         )
         return
@@ -351,11 +343,11 @@ def _check_binlog_format_and_filters(
             value=databases,
             verdict=VERDICT_WARNING,
             problem="changes of some databases are not in the source's binary log, so replicas never get them",
-            hint=f"Remove {name} from {_name_start_options(info, survey)}, and restart the source.",
+            hint=f"Remove {name} from {_name_start_options(survey)}, and restart the source.",
         )
 
 
-def _check_binlog_row_metadata(info: SourceInfo, survey: SourceConfigurationReport) -> Iterator[SettingCheckResult]:
+def _check_binlog_row_metadata(survey: SourceConfigurationReport) -> Iterator[SettingCheckResult]:
     """Check `binlog_row_metadata`, and recommend FULL so that `kingbus recover undo` can match columns by name. Another
     value causes no warning, because undoing a change usually works without the names.
     """
@@ -365,14 +357,14 @@ def _check_binlog_row_metadata(info: SourceInfo, survey: SourceConfigurationRepo
         yield SettingCheckResult(name=name, value=value)
     elif value:
         benefit = "With FULL, an undo can match the logged columns by name after an ALTER TABLE"
-        hint = f"{benefit}: {_format_set_variable_hint(info, survey, name, 'FULL')}"
-        wanted = _my_cnf_options_unless_managed(info, survey, **{name: "FULL"})
+        hint = f"{benefit}: {_format_set_variable_hint(survey, name, 'FULL')}"
+        wanted = _my_cnf_options_unless_managed(survey, **{name: "FULL"})
         yield SettingCheckResult(name=name, value=value, hint=hint, benefit=benefit, wanted=wanted)
 
 
-def _check_binlog_retention(info: SourceInfo, survey: SourceConfigurationReport) -> SettingCheckResult:
+def _check_binlog_retention(survey: SourceConfigurationReport) -> SettingCheckResult:
     name = "retention"
-    provider, variables = _identify_provider(info, survey), survey.variables
+    provider, variables = survey.provider, survey.variables
     if provider in {Provider.RDS, Provider.AURORA} and survey.rds_binlog_retention_hours is None:
         return SettingCheckResult(
             name=name,
@@ -384,7 +376,7 @@ def _check_binlog_retention(info: SourceInfo, survey: SourceConfigurationReport)
             + RDS_SET_RETENTION_SQL,
         )
     seconds = expiry.binlog_retention_seconds(
-        info.version, variables, survey.rds_binlog_retention_hours, address=info.address
+        survey.info.version, variables, survey.rds_binlog_retention_hours, address=survey.info.address
     )
     if provider and not seconds:
         return SettingCheckResult(
@@ -411,8 +403,8 @@ def _check_binlog_retention(info: SourceInfo, survey: SourceConfigurationReport)
         setting, advised = "expire_logs_days", SUGGESTED_RETENTION_SECONDS // 86400
         if "binlog_expire_logs_seconds" in variables or provider is Provider.AZURE:
             setting, advised = "binlog_expire_logs_seconds", SUGGESTED_RETENTION_SECONDS
-        hint = _format_set_variable_hint(info, survey, setting, str(advised))
-        wanted = _my_cnf_options_unless_managed(info, survey, **{setting: str(advised)})
+        hint = _format_set_variable_hint(survey, setting, str(advised))
+        wanted = _my_cnf_options_unless_managed(survey, **{setting: str(advised)})
     if seconds == expiry.BINLOG_RETENTION_DELETE_AT_ONCE:
         return SettingCheckResult(
             name=name, value=f"{setting}: 0", verdict=VERDICT_ERROR, problem=_NO_BINLOG_RETENTION_WARNING, hint=hint
@@ -433,13 +425,13 @@ def _check_binlog_retention(info: SourceInfo, survey: SourceConfigurationReport)
     )
 
 
-def _check_durability_settings(info: SourceInfo, survey: SourceConfigurationReport) -> Iterator[SettingCheckResult]:
+def _check_durability_settings(survey: SourceConfigurationReport) -> Iterator[SettingCheckResult]:
     problem = "if its machine crashes, it may lose transactions that replicas already have"
     for name in ("sync_binlog", "innodb_flush_log_at_trx_commit"):
-        yield from _check_variable_has_advised_value(info, survey, name, "1", problem)
+        yield from _check_variable_has_advised_value(survey, name, "1", problem)
 
 
-def _check_semi_sync_settings(info: SourceInfo, survey: SourceConfigurationReport, own_id: int) -> SettingCheckResult:
+def _check_semi_sync_settings(survey: SourceConfigurationReport, own_id: int) -> SettingCheckResult:
     """Check whether the server's semi-sync settings guarantee that every completed commit has reached the relay,
     assuming that the relay acknowledges transactions (`--semi-sync`).
     """
@@ -449,7 +441,7 @@ def _check_semi_sync_settings(info: SourceInfo, survey: SourceConfigurationRepor
             name=name,
             value="not installed" if semi_sync is None else "OFF",
             hint=""
-            if _identify_provider(info, survey)
+            if survey.provider
             else "After `kingbus source semi-sync on`, a dying source loses no confirmed commit.",
         )
 
@@ -465,17 +457,15 @@ def _check_semi_sync_settings(info: SourceInfo, survey: SourceConfigurationRepor
         problem = f"{problem}. {moving}" if moving else problem
         return SettingCheckResult(name=name, value=value, verdict=VERDICT_WARNING, problem=problem, hint=hint)
 
-    broken = find_unacknowledged_commits_problem(info.address, semi_sync, others=semi_sync.clients - has_relay)
+    broken = find_unacknowledged_commits_problem(survey.info.address, semi_sync, others=semi_sync.clients - has_relay)
     if broken is not None:
         return warning("ON", broken.text, remove_backticks(broken.advice))
-    if found := list(iter_unsafe_semi_sync_settings(semi_sync, is_in_group=bool(info.group_name))):
+    if found := list(iter_unsafe_semi_sync_settings(semi_sync, is_in_group=bool(survey.info.group_name))):
         return warning(
             ", ".join(["ON", *(loophole.display_value for loophole in found)]),
             "; ".join(loophole.effect_description for loophole in found),
             "; ".join(
-                _format_set_variable_hint(
-                    info, survey, semi_sync.variable_name_for(loophole.setting), loophole.safe_value
-                )
+                _format_set_variable_hint(survey, semi_sync.variable_name_for(loophole.setting), loophole.safe_value)
                 for loophole in found
             ),
         )
@@ -485,8 +475,8 @@ def _check_semi_sync_settings(info: SourceInfo, survey: SourceConfigurationRepor
     return SettingCheckResult(name=name, value="ON", hint=moving)
 
 
-def _check_tls_encryption(info: SourceInfo, survey: SourceConfigurationReport) -> SettingCheckResult:
-    if survey.tls_version or Address.parse(info.address).is_loopback:
+def _check_tls_encryption(survey: SourceConfigurationReport) -> SettingCheckResult:
+    if survey.tls_version or Address.parse(survey.info.address).is_loopback:
         return SettingCheckResult(name="tls", value=survey.tls_version or "off")
     return SettingCheckResult(
         name="tls",
@@ -514,7 +504,7 @@ def _check_clock_skew(info: SourceInfo, clock: float) -> SettingCheckResult:
 
 
 def _check_variable_has_advised_value(
-    info: SourceInfo, survey: SourceConfigurationReport, name: str, right: str, problem: str
+    survey: SourceConfigurationReport, name: str, right: str, problem: str
 ) -> Iterator[SettingCheckResult]:
     """Yield the result of checking one server variable: OK if it has the recommended value `right`, and otherwise a
     warning with the text `problem`. Yield nothing if the server lacks the variable.
@@ -528,52 +518,44 @@ def _check_variable_has_advised_value(
             value=value,
             verdict=VERDICT_WARNING,
             problem=problem,
-            hint=_format_set_variable_hint(info, survey, name, right),
-            wanted=_my_cnf_options_unless_managed(info, survey, **{name: right}),
+            hint=_format_set_variable_hint(survey, name, right),
+            wanted=_my_cnf_options_unless_managed(survey, **{name: right}),
         )
 
 
-def _name_start_options(info: SourceInfo, survey: SourceConfigurationReport) -> str:
-    return _cloud_settings_location(info, survey) or "the source's configuration file"
+def _name_start_options(survey: SourceConfigurationReport) -> str:
+    return _cloud_settings_location(survey) or "the source's configuration file"
 
 
-def _format_missing_privilege_hint(info: SourceInfo, survey: SourceConfigurationReport, privilege: str) -> str:
-    if _identify_provider(info, survey):
+def _format_missing_privilege_hint(survey: SourceConfigurationReport, privilege: str) -> str:
+    if survey.provider:
         return f"Repeat the check as an administrator, or as another user with {privilege}."
     grant = f"GRANT {privilege} ON *.* TO this user"
     return f"Repeat the check as an administrator, or run in a session of its own: SET sql_log_bin = 0; {grant}"
 
 
-def _format_set_variable_hint(info: SourceInfo, survey: SourceConfigurationReport, name: str, value: str) -> str:
+def _format_set_variable_hint(survey: SourceConfigurationReport, name: str, value: str) -> str:
     """Return advice on how to set a variable permanently at this server."""
-    if place := _cloud_settings_location(info, survey):
+    if place := _cloud_settings_location(survey):
         return f"Set {name} = {value} in {place}."
-    if parse_server_version(info.version).is_mysql_at_least(8):
+    if parse_server_version(survey.info.version).is_mysql_at_least(8):
         return f"SET PERSIST {name} = {value}"
     return f"SET GLOBAL {name} = {value}, and the same in its configuration file"
 
 
-def _my_cnf_options_unless_managed(
-    info: SourceInfo, survey: SourceConfigurationReport, **options: str
-) -> dict[str, str]:
+def _my_cnf_options_unless_managed(survey: SourceConfigurationReport, **options: str) -> dict[str, str]:
     """Return the given my.cnf options as the fix for a check, or none for a cloud provider's managed server, which has
     no such file.
     """
-    return {} if _cloud_settings_location(info, survey) else options
+    return {} if _cloud_settings_location(survey) else options
 
 
-def _cloud_settings_location(info: SourceInfo, survey: SourceConfigurationReport) -> str:
+def _cloud_settings_location(survey: SourceConfigurationReport) -> str:
     """Return where a cloud provider's managed server is configured, since nobody may SET GLOBAL there. Return "" for
     any other server.
     """
-    provider = _identify_provider(info, survey)
+    provider = survey.provider
     return _SETTINGS_PLACE_BY_PROVIDER[provider] if provider else ""
-
-
-def _identify_provider(info: SourceInfo, survey: SourceConfigurationReport) -> Provider | None:
-    """Return the server's provider. The procedure of RDS is one more sign, which only this check looks for."""
-    found = identify_provider(address=info.address, version=info.version, variables=survey.variables)
-    return Provider.RDS if survey.is_rds and found is not Provider.AURORA else found
 
 
 def _format_duration(seconds: float) -> str:

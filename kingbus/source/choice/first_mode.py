@@ -100,7 +100,7 @@ def _find_start(server: AdminServerConnection, info: SourceInfo, reserve: int, *
         purged=info.gtid_purged,
     )
     with closing(server):
-        files = log_heads.list_files(server)
+        files = server.list_binlog_files()
         if not files:
             return _find_start_without_list(server, facts, by_gtid=by_gtid)
         heads = log_heads.read_heads(server, files, facts, by_gtid=by_gtid)

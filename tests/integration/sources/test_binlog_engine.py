@@ -23,7 +23,7 @@ def test_a_source_is_refused_only_if_its_binary_log_is_in_an_engine(world: World
     with world.server(servers.mariadb(), "source", server_id=1).connect() as connection:
         questions = Newer(connection, "db:3306")
         info = questions.info(replica_uuid=str(uuid.uuid4()), heartbeat_seconds=1)
-        checks = check_source_settings(info, read_source_configuration_report(questions), clock=info.clock)
+        checks = check_source_settings(read_source_configuration_report(questions, info), clock=info.clock)
     (found,) = (each for each in checks if each.name == "log_bin")
     assert found.verdict == verdict
     assert ("binlog_storage_engine=innodb" in found.problem) == bool(engine)

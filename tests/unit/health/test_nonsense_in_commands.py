@@ -156,8 +156,8 @@ def test_setup_chooses_its_advice_for_a_failed_login_by_the_errors_type(failure,
 
 
 def test_the_reason_for_a_recommended_setting_is_not_cut_from_its_hint():
-    survey = SourceConfigurationReport(variables={"binlog_row_metadata": "MINIMAL"}, tls_version="")
-    checks = check_source_settings(source_info(), survey, clock=0)
+    survey = SourceConfigurationReport(info=source_info(), variables={"binlog_row_metadata": "MINIMAL"}, tls_version="")
+    checks = check_source_settings(survey, clock=0)
     checks = [replace(each, hint=NONSENSE) for each in checks if each.name == "binlog_row_metadata"]
     found = ServerInspection(server_state=SimpleNamespace(lax_flushing=()), checks=checks)
     assert [each.text for each in _find_server_setting_problems(found, is_source=True)] == [

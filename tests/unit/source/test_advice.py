@@ -21,7 +21,7 @@ RIGHT = {
     "rpl_semi_sync_source_wait_point": "AFTER_SYNC",
     "sync_binlog": "1",
 }
-SURVEY = SourceConfigurationReport(variables=RIGHT, tls_version="TLSv1.3", replicas={7: "db2:3306"})
+SURVEY = SourceConfigurationReport(info=source_info(), variables=RIGHT, tls_version="TLSv1.3", replicas={7: "db2:3306"})
 
 
 def checks(
@@ -35,8 +35,8 @@ def checks(
 ) -> dict[str, SettingCheckResult]:
     """By name."""
     told = source_info(**{"clock": 1000, **changed})
-    survey = replace(survey, semi_sync=survey.semi_sync or parse_semi_sync_state(survey.variables, {}))
-    found = check_source_settings(told, survey, clock=clock, own_id=own_id, mode=mode, flavor=flavor)
+    survey = replace(survey, info=told, semi_sync=survey.semi_sync or parse_semi_sync_state(survey.variables, {}))
+    found = check_source_settings(survey, clock=clock, own_id=own_id, mode=mode, flavor=flavor)
     assert len({each.name for each in found}) == len(found)
     return {each.name: each for each in found}
 

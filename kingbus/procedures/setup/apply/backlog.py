@@ -34,7 +34,7 @@ def plan_start(context: Context) -> Start:
         (each.reserve for each in context.state.cluster.members.values() if each.reserve), default=RESERVE_MIN
     )
     with closing(context.operator.create_server_connection(primary.address)) as server:
-        files, by_gtid = log_heads.list_files(server), mode == GTID_MODE
+        files, by_gtid = server.list_binlog_files(), mode == GTID_MODE
         log = PrimaryLog(
             facts=primary.facts,
             files=files,
@@ -58,7 +58,7 @@ def _await_present_end(context: Context) -> None:
     """Wait for what the primary has now, as long as the relay advances."""
     facts = _get_primary(context).facts
     with closing(context.operator.create_server_connection(facts.address)) as server:
-        files = log_heads.list_files(server)
+        files = server.list_binlog_files()
         executed = executed_at(server) if get_mode(context) == GTID_MODE else None
     loop, last, total = context.loop(quiet=2.0), ("", 0, ""), 0
 

@@ -7,7 +7,6 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.mysql.versions import parse_server_version
 from kingbus.procedures.readiness.inspection import LOGIN_SECONDS_MAX, ServerInspection, inspect_server
 from kingbus.procedures.setup.folder.site import Kind
 from kingbus.procedures.shared.unlogged import may_grant
@@ -87,19 +86,19 @@ def read_server(account: OperatorAccount, address: str, *, relay_user: str, kind
         facts = found.server_state
         if not kind.has_one_server:
             facts.require_privileges(SEE_REPLICATION, error=HiddenReplicationError)
-        files = link.run_first_accepted_statement("SHOW BINARY LOGS") or []
+        files = link.list_binlog_files()
         hosts = _read_dump_hosts(link)
         purged = None
         if files and facts.dialect.is_mariadb:
-            purged = link.rows("SELECT BINLOG_GTID_POS(%s, 4)", (files[0]["Log_name"],))[0][0]
+            purged = link.rows("SELECT BINLOG_GTID_POS(%s, 4)", (next(iter(files)),))[0][0]
         return Server(
             inspection=found,
             variables=variables,
             behaviour=None if kind.has_one_server else read_behaviour(link),
-            gtids=_read_gtids(link, facts),
+            gtids=link.read_executed_gtids(),
             purged=GtidSet.parse(purged or ""),
-            binlog_bytes=sum(int(row["File_size"]) for row in files),
-            binlog_files=[str(row["Log_name"]) for row in files],
+            binlog_bytes=sum(files.values()),
+            binlog_files=list(files),
             uptime=parse_uptime(link.show_global_values("STATUS LIKE 'Uptime'").get("uptime")) or 0,
             replicas=_read_replicas(link, facts, hosts),
             dump_hosts=hosts,
@@ -109,7 +108,7 @@ def read_server(account: OperatorAccount, address: str, *, relay_user: str, kind
 
 def with_fresh_gtids(account: OperatorAccount, server: Server) -> Server:
     with _connect(account, server.address) as link:
-        return replace(server, gtids=_read_gtids(link, server.facts))
+        return replace(server, gtids=link.read_executed_gtids())
 
 
 def with_fresh_dumps(account: OperatorAccount, server: Server) -> Server:
@@ -130,25 +129,14 @@ def _connect(account: OperatorAccount, address: str) -> closing[AdminServerConne
     return closing(account.create_server_connection(address, login_seconds=LOGIN_SECONDS_MAX))
 
 
-def _read_gtids(link: AdminServerConnection, facts: DatabaseServerFacts) -> GtidSet:
-    if not facts.dialect.is_mariadb:
-        return GtidSet.parse(link.rows("SELECT @@GLOBAL.gtid_executed")[0][0])
-    logged, applied = link.rows("SELECT @@GLOBAL.gtid_binlog_state, @@GLOBAL.gtid_slave_pos")[0]
-    return GtidSet.parse(logged).union(GtidSet.parse(applied))
-
-
 def _read_replicas(
     link: AdminServerConnection, facts: DatabaseServerFacts, hosts: Sequence[str]
 ) -> dict[int, str] | None:
-    if parse_server_version(facts.version).keeps_dead_replica_entries:
-        return None  # The statement can crash such a server.
-    rows = link.run_first_accepted_statement("SHOW REPLICAS", "SHOW SLAVE HOSTS")
-    if rows is None:
+    if (replicas := link.list_replicas(facts.version)) is None:
         return None
     found = {}
-    for row in rows:
-        named = {name.lower(): value for name, value in row.items()}
+    for server_id, (shown, port) in replicas.items():
         # MySQL shows no host for a replica without `report_host`.
-        possible = [named["host"]] if named["host"] else sorted(set(hosts)) or ["an unknown host"]
-        found[int(named["server_id"])] = " or ".join(f"{host}:{named['port']}" for host in possible)
+        possible = [shown] if shown else sorted(set(hosts)) or ["an unknown host"]
+        found[server_id] = " or ".join(f"{host}:{port}" for host in possible)
     return found
