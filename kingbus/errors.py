@@ -14,7 +14,7 @@ ERROR_MESSAGE_CHARACTERS_MAX = 8192
 NOTHING_CHANGED = "Nothing was changed"
 
 DIFFERENT_LOGS_TEXT = "the logs differ, because nodes with empty data directories have founded the cluster again"
-"""Why two members with the same cluster id refuse each other. Version 0.6.0 looks for this text in a refusal."""
+"""Why two members with the same cluster id refuse each other."""
 DIFFERENT_LOGS_ADVICE = "keep every data directory, and follow 'A cluster founded twice' in the manual"
 
 REPLACE_MEMBER_ADVICE = (

@@ -22,7 +22,6 @@ from kingbus.cli.instance_accounts import copy_accounts
 from kingbus.cli.instance_setup import add, seed
 from kingbus.cli.instance_verify import verify
 from kingbus.cli.source.logins import parse_address_option, spell_as_recorded
-from kingbus.errors import KingbusError
 
 instance_group = typer.Typer(
     name="instance", help="The database servers: list them, seed or add a replica.", no_args_is_help=True
@@ -97,22 +96,12 @@ def set_instance(
     if priority is None and not approve:
         raise UsageError("give --priority, --approve or both")
     with create_admin_client(admin, token_file) as api:
-        try:
-            if approve:
-                api.put_instances_approval({"address": address}, channel=channel)
-                print_stdout(f"guards may log in at {address} from now on")
-            if priority is not None:
-                api.put_instances({"address": address, "priority": priority}, channel=channel)
-                print_stdout(f"{address} has the priority {priority}")
-        except AdminApiError as error:
-            from kingbus.health.released_texts import is_priority_field_refused
-
-            if not is_priority_field_refused(error.status, str(error)):
-                raise
-            raise KingbusError(
-                "a member is too old to store priorities: upgrade every member first",
-                hint="kingbus cluster upgrade-check",
-            ) from error
+        if approve:
+            api.put_instances_approval({"address": address}, channel=channel)
+            print_stdout(f"guards may log in at {address} from now on")
+        if priority is not None:
+            api.put_instances({"address": address, "priority": priority}, channel=channel)
+            print_stdout(f"{address} has the priority {priority}")
 
 
 @instance_group.command()

@@ -5,7 +5,6 @@
 | `table` | the row of a problem's code, and the remedy that a site can follow |
 | `report` | the replies that are judged |
 | `subjects` | what a finding is about |
-| `released_texts` | the codes, kinds and effects of what released versions report only as text |
 | `checks` | the list of problems, from a report |
 | `verdict`, `quorum` | OK, DEGRADED or DOWN, from that list |
 | `stoppable`, `stop_turns` | the members that the cluster can spare now; whose turn it is to stop |

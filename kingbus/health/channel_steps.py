@@ -11,7 +11,7 @@ from typing import Final
 from kingbus.api_types import FailoverReadinessData, SyncerStatusData
 from kingbus.health.checks.addresses import best_candidate
 from kingbus.health.checks.finding import Finding
-from kingbus.health.released_texts import read_obstacle, read_obstacle_kind
+from kingbus.health.report import read_obstacle_kind
 from kingbus.health.source_effects import blocks_commits_for_long, has_hung_disk
 from kingbus.health.subjects import SubjectKind
 from kingbus.health.table import pick_remedy
@@ -60,9 +60,8 @@ class _Rules:
         self._address = source.get("current_addr") or source["mysql_addr"]
         self._failover = failover = source.get("failover") or _NO_GUARDS
         self._by_code = {each.code: each for each in reversed(findings) if self.owns(each)}
-        obstacle, self._obstacle_kind = read_obstacle(failover), read_obstacle_kind(source)
-        # An older leader shows the pause only in the obstacle.
-        self._is_paused = bool(failover.get("maintenance_until") or (obstacle and obstacle.is_paused))
+        self._obstacle_kind = read_obstacle_kind(source)
+        self._is_paused = bool(failover.get("maintenance_until"))
         self._may_have_guards = bool(failover["guards"] or failover.get("guards_unknown"))
         self._guards_act = self._may_have_guards and not self._is_paused
 

@@ -14,6 +14,8 @@ from kingbus.api_types import (
     ServerStatusData,
     SyncerStatusData,
 )
+from kingbus.problems import ProblemCode
+from kingbus.state.failover_obstacles import FailoverObstacleKind, read_obstacle
 
 
 @final
@@ -102,3 +104,17 @@ def list_connected_replicas(report: ClusterHealthReport) -> list[ClusterReplicaD
         {**each, "node": report["node"]["name"], "channel": "", "seconds_until_cut_off": None}
         for each in report["server"]["slaves"]
     ]
+
+
+def get_receiver_error_code(source: SyncerStatusData) -> str:
+    """Return the problem code, such as `source-unreachable`, for the error in a source server's replication status.
+    Without an error, the state of the receiver decides.
+    """
+    usual = {"running": ProblemCode.SOURCE_SETTING, "connecting": ProblemCode.SOURCE_UNREACHABLE}
+    return source.get("error_code") or usual.get(source["status"], ProblemCode.SOURCE_ERROR)
+
+
+def read_obstacle_kind(source: SyncerStatusData) -> FailoverObstacleKind | None:
+    """Return the kind of what keeps the guards from replacing `source`, or None if nothing does."""
+    obstacle = read_obstacle(source.get("failover") or {})
+    return obstacle.kind if obstacle else None

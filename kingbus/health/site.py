@@ -10,8 +10,7 @@ from typing import Final, Literal, TypeAlias, TypedDict, get_args
 from kingbus.api_types import InstanceData, SyncerStatusData
 from kingbus.health.checks.finding import LISTED_NAMES_MAX, Finding
 from kingbus.health.quorum import RaftQuorumStatus
-from kingbus.health.released_texts import get_receiver_error_code
-from kingbus.health.report import ClusterHealthReport, list_connected_replicas
+from kingbus.health.report import ClusterHealthReport, get_receiver_error_code, list_connected_replicas
 from kingbus.health.source_effects import blocks_commits_for_long, describe_waiting_commits, has_hung_disk
 from kingbus.health.status_rows import describe_failover_readiness, receiver_status_by_channel
 from kingbus.health.subjects import Subject, SubjectKind

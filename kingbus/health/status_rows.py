@@ -5,12 +5,11 @@ from typing import Any, Final, TypeGuard, get_args
 
 from kingbus.api_types import ClusterReplicaData, FailoverReadinessData, SyncerStatusData
 from kingbus.health import replica_states
-from kingbus.health.released_texts import read_obstacle
 from kingbus.health.report import ClusterHealthReport, SourceStatus, list_connected_replicas
 from kingbus.health.subjects import Subject, SubjectKind
 from kingbus.health.summary import ReplicaDisplayNames, format_duration_rounded_down, soonest_purge_sort_key
 from kingbus.inputs.units import parse_time
-from kingbus.state.failover_obstacles import FailoverObstacleKind
+from kingbus.state.failover_obstacles import FailoverObstacleKind, read_obstacle
 
 MEMBER_COLUMNS: Final = {
     "name": "NAME",

@@ -11,5 +11,6 @@
 | `user_names` | names that were typed with their password |
 | `logins` | the ways to log in at a source; AWS regions |
 | `text_files` | small files as editors save them |
+| `portable_json` | the JSON that every parser can read |
 | `reasons` | why a library refused a value or could not connect, in our own words |
 """

@@ -62,6 +62,11 @@ def warnings_as_json(limits: SearchWarnings) -> dict[str, Any]:
     return {"warning": join_search_warnings(limits) or None, "warnings": coded}
 
 
+def read_search_warning_codes(last: Mapping[str, Any]) -> set[str]:
+    """Return the warning codes from the final summary line of a binlog search."""
+    return {warning["code"] for warning in last["warnings"]}
+
+
 def format_missing_connection_id_warning(count: int) -> str:
     """Return a warning that a search by connection id left out `count` transactions because the binlog does not record
     their connection id. Return "" if `count` is 0.

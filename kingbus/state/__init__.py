@@ -32,6 +32,7 @@
 | `purges`, `retention` | dropping files, and deciding which ones |
 | `proven_time` | how late it is at least, if a clock may be wrong |
 | `records`, `start_lists`, `packed_sets` | the state as stored: checkpoints and starts of files |
+| `old_records` | what stored records of earlier releases say only in words |
 | `audit`, `journal`, `last_lines` | the newest lines of the audit log and the journal |
 | `backups`, `backup_needs`, `backup_notes` | registered backups, what they need, and the command that changes them |
 | `site_revision` | which copy of the site's folder is current |

@@ -1,8 +1,9 @@
 """Defines what can keep a guard from replacing the source. Rules read an obstacle's kind, and people its text."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Final, TypedDict
+from typing import Any, Final, TypedDict
 
 from kingbus.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
 
@@ -45,7 +46,7 @@ class ObstacleFields(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class FailoverObstacle:
-    """One reason against an automatic failover. Guards and commands before 0.7.0 search `text`, so reword with care."""
+    """One reason against an automatic failover."""
 
     kind: FailoverObstacleKind
     text: str
@@ -61,11 +62,8 @@ class FailoverObstacle:
     def shown(self) -> str:
         return self.paused_text or self.text
 
-    @property
-    def is_paused(self) -> bool:
-        return bool(self.paused_text)
 
-
+_KINDS_BY_NAME: Final = {each.value: each for each in FailoverObstacleKind}
 _PAUSE_TEXT: Final = "maintenance is on"
 NO_GTIDS_OBSTACLE: Final = FailoverObstacle(
     FailoverObstacleKind.UNSUPPORTED, f"{describe_need_for_gtids('a guard')} ({SWITCH_GTIDS_ON_HINT})"
@@ -98,5 +96,20 @@ def unknown_safety_obstacle(reason: str) -> FailoverObstacle:
 
 
 def describe_obstacle(obstacle: FailoverObstacle | None) -> ObstacleFields:
-    """Return the two fields that name an obstacle in the admin API. `health.released_texts` reads them."""
+    """Return the two fields that name an obstacle in the admin API. `read_obstacle` reads them."""
     return {"obstacle": obstacle.text if obstacle else "", "obstacle_kind": obstacle.kind.value if obstacle else ""}
+
+
+def read_obstacle(message: Mapping[str, Any]) -> FailoverObstacle | None:
+    """Return the obstacle in a guard's report, in the answer to that, or in the `failover` of a source's status."""
+    if not (text := message.get("obstacle")):
+        return None
+    kind = _KINDS_BY_NAME.get(message.get("obstacle_kind", ""), FailoverObstacleKind.OTHER)
+    usual = PAUSE_OBSTACLE.paused_text if kind is FailoverObstacleKind.PAUSED else ""
+    return FailoverObstacle(
+        kind,
+        text,
+        seconds=message.get("obstacle_seconds", 0),
+        cause=message.get("obstacle_cause", ""),
+        paused_text=message.get("obstacle_paused_text", usual),
+    )

@@ -13,7 +13,7 @@ import httpx
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
 from kingbus.admin.api.client_routes import RouteMethods
 from kingbus.admin.api.client_tls import LOGIN_HINT, ClientTls, explained, is_about_certificate
-from kingbus.admin.api.codes import NO_SUCH_ROUTE, NODE_WAITING, UNKNOWN_FIELD, code_in
+from kingbus.admin.api.codes import NO_SUCH_ROUTE, NODE_WAITING, UNKNOWN_FIELD
 from kingbus.admin.api.reply_dates import measure_clock_difference
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import INVALID_HOST_MESSAGE
@@ -278,9 +278,9 @@ class AdminClient(RouteMethods):
         if "message" not in content:
             raise self._not_kingbus_reply_error(reply.status_code)
         if reply.status_code >= 400:
+            code = str(content.get("code") or "")
             if isinstance(waiting := content.get("waiting"), dict):
-                raise NodeWaitingError(waiting, code=code_in(content))
-            code = code_in(content)
+                raise NodeWaitingError(waiting, code=code)
             hint = content.get("hint") or (self._token_hint if reply.status_code == 401 else "")
             if not hint and code in {NO_SUCH_ROUTE, UNKNOWN_FIELD}:
                 hint = "if a member runs an older version of kingbus than this command, upgrade every member first"

@@ -2,8 +2,7 @@
 parsing its message.
 """
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 ALREADY_SOURCE: Final = "already-source"
 CATCHING_UP: Final = "catching-up"
@@ -19,13 +18,3 @@ SEARCHING: Final = "searching"
 SOURCE_BEHIND: Final = "source-behind"
 UNKNOWN_FIELD: Final = "unknown-field"
 WRONG_LOGIN: Final = "wrong-login"
-
-
-def code_in(body: Mapping[str, Any]) -> str:
-    """Return the machine-readable code of an admin API error reply. Nodes of older kingbus versions send no code, so
-    the code is then derived from the error message.
-    """
-    # Import this module here and not at the top, because it is slow to import and seldom needed.
-    from kingbus.health.released_texts import derive_api_error_code
-
-    return str(body.get("code") or derive_api_error_code(str(body.get("message", ""))))

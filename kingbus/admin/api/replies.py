@@ -218,7 +218,7 @@ class ProblemData(Data):
     action: str
     step: str = ""
     effect: str = ""
-    """What `step` does: `none`, `waits`, `changes-role` or `erases`. Empty from a member before 0.7.0."""
+    """What `step` does: `none`, `waits`, `changes-role` or `erases`."""
     advice_erases: bool = False
     """Whether `action` offers to erase a server as an alternative."""
     step_if_unsafe: str = ""
@@ -230,7 +230,7 @@ class ProblemData(Data):
     shown_text: str = ""
     """`text` without the command that ends the guards' pause, if it has that."""
     statements: str | None = None
-    """The SQL in `action` that grants the relay its reserved connection. Older members do not say."""
+    """The SQL in `action` that grants the relay its reserved connection."""
 
 
 class RetiredData(Data):
@@ -302,7 +302,7 @@ class FailoverReadinessData(Data):
     candidate: str | None
     obstacle: str
     obstacle_kind: str = ""
-    """A code for `obstacle`, such as `cool-down`. A leader before 0.7.0 does not send it."""
+    """A code for `obstacle`, such as `cool-down`."""
     obstacle_seconds: int = 0
     """The length of the cool-down, if that is the obstacle."""
     obstacle_paused_text: str = ""
@@ -379,7 +379,7 @@ class InstanceData(Data):
     reason: str = ""
     hint: str = ""
     hint_erases: bool | None = None
-    """Whether `hint` offers to rebuild the server. A leader before 0.7.0 does not say."""
+    """Whether `hint` offers to rebuild the server."""
     version: str | None = None
     seconds_behind: int | None = None
     missing_transactions: int = 0
@@ -796,9 +796,7 @@ class MemberStatusData(Data):
     awaits_promotion: bool = False
     """Whether the member is a Raft learner that becomes a voter as soon as it has caught up."""
     warnings: list[str]
-    """The member's warnings as plain text: the texts of `problems`, plus the warnings of an older kingbus version that
-    sends no problem codes.
-    """
+    """The member's warnings as plain text: the texts of `problems`."""
     problems: list[ProblemData] = []
     replicas_left_out: int
     measures: MeasuresData | None = None

@@ -4,6 +4,7 @@ from typing import Any
 
 from pydantic import BaseModel, ValidationError
 
+from kingbus.admin.api.codes import UNKNOWN_FIELD
 from kingbus.admin.api.errors import BadRequestError
 from kingbus.inputs.reasons import describe_invalid_value
 
@@ -13,7 +14,13 @@ def validated[M: BaseModel](model: type[M], body: object) -> M:
     try:
         return model.model_validate({} if body is None else body)
     except ValidationError as error:
-        raise BadRequestError(sentence(error.errors(include_url=False))) from None
+        raise build_invalid_request_error(error.errors(include_url=False)) from None
+
+
+def build_invalid_request_error(details: Any) -> BadRequestError:
+    """Build the refusal for Pydantic's errors. It has a code if the request has a field that this node lacks."""
+    has_unknown_field = any(detail["type"] == "extra_forbidden" for detail in details)
+    return BadRequestError(sentence(details), code=UNKNOWN_FIELD if has_unknown_field else "")
 
 
 def sentence(details: Any) -> str:

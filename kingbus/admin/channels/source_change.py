@@ -12,7 +12,7 @@ from pydantic import ValidationError
 
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError
-from kingbus.admin.api.validation import sentence
+from kingbus.admin.api.validation import build_invalid_request_error
 from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.servers.session_plan import get_requested_mode
 
@@ -80,7 +80,7 @@ def _convert_validation_errors() -> Iterator[None]:
     try:
         yield
     except ValidationError as error:
-        raise BadRequestError(sentence(error.errors(include_url=False))) from None
+        raise build_invalid_request_error(error.errors(include_url=False)) from None
 
 
 def _apply_sql_source_options(stored: SourceConfig | None, change: schema.ChangeSource) -> schema.StartSource:

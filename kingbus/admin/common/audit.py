@@ -18,10 +18,10 @@ import trio
 from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.member_requests import Forward, unpacked
-from kingbus.admin.api.portable_json import portable, read_stored
 from kingbus.admin.common.operation import ForwardedLeaderOperation, QueryParameter, Route
 from kingbus.admin.common.proposals import propose
 from kingbus.errors import KingbusError
+from kingbus.inputs.portable_json import portable
 from kingbus.inputs.user_names import mask_password_in_name
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
@@ -31,6 +31,7 @@ from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.approvals import list_approved_database_addresses
 from kingbus.state.audit import BYTES_MAX, LINES_MAX
 from kingbus.state.instances import list_instances
+from kingbus.state.old_records import read_stored
 from kingbus.state.promotion import get_unfinished_promotion
 from kingbus.state.relay_state import RelayState
 from kingbus.texts import escape_and_truncate

@@ -9,8 +9,7 @@ from typing import Any, Final
 import trio
 
 from kingbus.admin.api import schema
-from kingbus.admin.api.codes import NO_SUCH_OPERATION, code_in
-from kingbus.admin.api.errors import body_of, status_of
+from kingbus.admin.api.errors import status_of
 from kingbus.admin.common.operation import ForwardedLeaderOperation
 from kingbus.beat import next_aligned_wakeup_time
 from kingbus.errors import KingbusError
@@ -135,8 +134,7 @@ class LeaderAheadReaders:
                 "PUT", AHEAD_READER_PATH, {"record": refusal.SerializeToString().hex(), **self._channel}
             )
         except KingbusError as error:
-            # A leader of an earlier version does not know the request, and asking again would not help.
-            if status_of(error) == HTTPStatus.SERVICE_UNAVAILABLE and code_in(body_of(error)) != NO_SUCH_OPERATION:
+            if status_of(error) == HTTPStatus.SERVICE_UNAVAILABLE:
                 raise
             _log.warning("cannot record that a reader is ahead of the relay", reader=refusal.name, reason=str(error))
 

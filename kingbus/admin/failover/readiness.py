@@ -6,13 +6,13 @@ from typing import Final
 
 from kingbus.admin.api.replies import FailoverReadinessData
 from kingbus.admin.api.schema import GuardReport
-from kingbus.health.released_texts import read_obstacle
 from kingbus.state.failover_obstacles import (
     NO_GTIDS_OBSTACLE,
     FailoverObstacle,
     FailoverObstacleKind,
     describe_obstacle,
     not_reopened_obstacle,
+    read_obstacle,
 )
 
 _NO_GUARD_RUNNING_TEXT: Final = "no guard runs (`kingbus source guard --as USER`)"
@@ -101,7 +101,7 @@ def combine_reports(
             return each.candidate, None
     if not current:
         return "", FailoverObstacle(FailoverObstacleKind.CANDIDATES_UNCHECKED, "the candidates are being checked")
-    obstacles = [read_obstacle(dict(each), otherwise=FailoverObstacleKind.NO_CANDIDATE) for each in current]
+    obstacles = [read_obstacle(dict(each)) for each in current]
     reported = min(obstacles, key=_rank_ignorance)
     if reported is not None:
         return "", replace(reported, is_from_guard=True)

@@ -31,7 +31,6 @@ from kingbus.accounts.roles import (
     AdminApiRole,
 )
 from kingbus.admin.api.errors import AdminError, BadRequestError, ForbiddenError, TooLargeError
-from kingbus.admin.api.portable_json import fault_of_body
 from kingbus.admin.common.audit import REQUEST_STARTED_AUDIT_TEXT, AuditLogWriter
 from kingbus.admin.http.audit_details import format_audit_details, user_name_fields_for_path, user_names_in_body
 from kingbus.admin.http.callers import CallerAuthenticator, Logins
@@ -43,6 +42,7 @@ from kingbus.admin.http.rules import (
     route_template_for_path,
 )
 from kingbus.admin.service.anonymity import mark_request_anonymous
+from kingbus.inputs.portable_json import fault_of_body
 from kingbus.inputs.user_names import mask_passwords_in_text
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import Authentication

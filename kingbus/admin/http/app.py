@@ -14,10 +14,10 @@ from starlette.exceptions import HTTPException
 
 from kingbus import metrics
 from kingbus.accounts.roles import AdminApiRole
-from kingbus.admin.api.errors import body_of, status_of
+from kingbus.admin.api.codes import NO_SUCH_ROUTE
+from kingbus.admin.api.errors import NotFoundError, body_of, status_of
 from kingbus.admin.api.member_requests import Forward
-from kingbus.admin.api.portable_json import portable
-from kingbus.admin.api.validation import sentence
+from kingbus.admin.api.validation import build_invalid_request_error
 from kingbus.admin.common.operation import NonJsonReply, Route, operations_of_objects
 from kingbus.admin.http.access import (
     PATHS_WITHOUT_AUTH,
@@ -36,6 +36,7 @@ from kingbus.admin.http.range_routes import BinlogRangeRoutes
 from kingbus.admin.http.rules import AccessRuleTable, route_template_for_path
 from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.errors import KingbusError
+from kingbus.inputs.portable_json import portable
 from kingbus.log import get_logger
 
 _log = get_logger("admin")
@@ -167,16 +168,16 @@ def _install_error_handlers(app: FastAPI) -> None:
         headers = {"kingbus-code": body["code"]} if "code" in body else None
         return JSONResponse(portable(body), status_code=status, headers=headers)
 
-    async def malformed(_request: Request, error: Exception) -> Response:
+    async def malformed(request: Request, error: Exception) -> Response:
         assert isinstance(error, RequestValidationError)
-        return JSONResponse({"message": sentence(error.errors())}, status_code=400)
+        return await refused(request, build_invalid_request_error(error.errors()))
 
     async def http(request: Request, error: Exception) -> Response:
         assert isinstance(error, HTTPException)
-        message = str(error.detail)
         if error.status_code == 404:
-            message = f"no such route: {request.url.path}"
-        elif error.status_code == 405:
+            return await refused(request, NotFoundError(f"no such route: {request.url.path}", code=NO_SUCH_ROUTE))
+        message = str(error.detail)
+        if error.status_code == 405:
             message = f"{request.method} is not allowed on {request.url.path}"
         return JSONResponse({"message": message}, status_code=error.status_code, headers=error.headers)
 

@@ -151,7 +151,6 @@ class CallerAuthenticator:
             return CALLER_WITHOUT_AUTH
         if is_account:
             await self._delay_refused_account(host, name, password)
-            # Guards of older releases recognize this refusal by its words.
             raise UnauthorizedError("the name or the password is wrong", code=WRONG_LOGIN)
         hint = CLUSTER_NEEDS_AUTH_HINT if inherited.required else ""
         has_token = self._access.token is not None or inherited.tokens

@@ -9,9 +9,9 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Final
 
-from kingbus.health.released_texts import derive_journal_warning_code
 from kingbus.pb.command_pb2 import JournalLine
 from kingbus.problems import ProblemCode
+from kingbus.state.old_records import derive_journal_warning_code
 from kingbus.texts import escape_and_truncate
 
 JOURNAL_KIND_LEADER: Final = "leader"

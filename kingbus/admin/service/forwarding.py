@@ -13,7 +13,7 @@ import trio
 from google.protobuf.message import Message
 
 from kingbus.admin.api import replies
-from kingbus.admin.api.codes import NO_SUCH_OPERATION, NODE_DISPLACED, NODE_UNREACHED, code_in
+from kingbus.admin.api.codes import NO_SUCH_OPERATION, NODE_DISPLACED, NODE_UNREACHED
 from kingbus.admin.api.errors import (
     BadRequestError,
     ConflictError,
@@ -243,7 +243,7 @@ class LeaderRequestForwarder:
         if answer["status"] == _STATUS_OUTCOME_UNKNOWN:
             raise _LeaderOutcomeUnknownError(answer["body"]["message"])
         if answer["status"] != 200:
-            message, code = answer["body"]["message"], code_in(answer["body"])
+            message, code = answer["body"]["message"], answer["body"].get("code", "")
             if code == NO_SUCH_OPERATION:
                 # Report the leader's 404 for an unknown operation as a version problem, because a 404 would suggest
                 # that the object of the request does not exist.

@@ -24,7 +24,6 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.config.file import load_config_or_print_problems
 from kingbus.cli.storage.restore import copy_config_with_archive_location
-from kingbus.health.released_texts import is_archived_file_missing
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -128,7 +127,7 @@ def verify_all_archived_files(archive: VerifiableArchive) -> ArchiveVerification
     transactions that an operator has accepted with `kingbus source accept-gap`.
     """
     listed = archive.files()
-    files, missing = listed["files"], {each["file"] for each in listed["faults"] if is_archived_file_missing(each)}
+    files, missing = listed["files"], {each["file"] for each in listed["faults"] if each.get("is_missing")}
     faults: list[ArchiveFaultData] = [{"file": each["file"], "problem": each["problem"]} for each in listed["faults"]]
     read = 0
     with show_progress_bar(total=sum(file["size"] for file in files)) as update:

@@ -101,8 +101,7 @@ def find(
 
     The exit code is 4 if the search may have missed a transaction.
     """
-    from kingbus.health.released_texts import derive_search_warning_codes
-    from kingbus.search.limits import may_have_missed
+    from kingbus.search.limits import may_have_missed, read_search_warning_codes
 
     require_data_dir_with_key_file(key_file, data_dir)
     texts = {"time": time, "from": since, "to": until}
@@ -146,7 +145,7 @@ def find(
     options = {"--channel": channel, "--admin": other, "--token-file": token_file, **current_https_options()}
     if data_dir is None and (advice := suggest_follow_up_command(transactions, options, primary)):
         report_change(advice, as_json=as_json)
-    if (last["is_cut"] and limit is None) or may_have_missed(derive_search_warning_codes(last), given):
+    if (last["is_cut"] and limit is None) or may_have_missed(read_search_warning_codes(last), given):
         raise typer.Exit(ExitCode.NOT_EXACT)
 
 

@@ -9,18 +9,15 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from kingbus import __version__
-from kingbus.admin.status.open_members import mixed_auth_warning, probe_auth_requirement
 from kingbus.api_types import ClusterMemberData, MemberStatusData
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stdout, show_json, show_table
 from kingbus.errors import KingbusError
-from kingbus.health.released_texts import iter_member_problems
 from kingbus.health.source_effects import find_refused_login_problem
 from kingbus.health.stoppable import MemberUpgradeState, build_upgrade_table_rows, describe_member, mark_lagging_members
 from kingbus.inputs.units import format_size
-from kingbus.problems import ProblemCode
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -44,16 +41,15 @@ def upgrade_check(
     """
     from kingbus.node.lag import CAUGHT_UP_LAG_THRESHOLD_SECONDS
 
-    members, warnings = _fetch_member_states(admin, token_file)
+    members = _fetch_member_states(admin, token_file)
     if len({each.applied_index for each in members} - {None}) > 1:
         # The members' applied Raft indexes differ. Sample again after a pause to find the members that really lag,
         # because older kingbus versions do not report their lag in seconds.
         time.sleep(CAUGHT_UP_LAG_THRESHOLD_SECONDS)
-        members = mark_lagging_members(members, _fetch_member_states(admin, token_file)[0])
+        members = mark_lagging_members(members, _fetch_member_states(admin, token_file))
     has_leader = any(each.role == "leader" for each in members)
     refusal = _find_source_login_refusal(admin, token_file) if has_leader else None
-    if refusal is not None:
-        warnings.append(". ".join(refusal))
+    warnings = [] if refusal is None else [". ".join(refusal)]
     rows = build_upgrade_table_rows(members, can_reconnect=refusal is None)
     ready = all(row["can_stop"] for row in rows)
     if as_json:
@@ -73,9 +69,8 @@ def upgrade_check(
         raise typer.Exit(ExitCode.FAILED)
 
 
-def _fetch_member_states(admin: str, token_file: Path | None) -> tuple[list[MemberUpgradeState], list[str]]:
-    """Fetch each cluster member's role, version and applied Raft index, and return them with any warnings about a
-    rolling upgrade.
+def _fetch_member_states(admin: str, token_file: Path | None) -> list[MemberUpgradeState]:
+    """Fetch each cluster member's role, version and applied Raft index.
 
     The data comes from the node at `admin`. If that node does not report a member's applied index, the member is asked
     directly.
@@ -94,7 +89,7 @@ def _fetch_member_states(admin: str, token_file: Path | None) -> tuple[list[Memb
         if applied is None and not (status and status["problem"]):
             applied = _fetch_applied_index(member, token_file, via=admin)
         found.append(replace(describe_member(member, status), applied_index=applied))
-    return found, _mixed_auth_warnings(known, statuses)
+    return found
 
 
 def _find_source_login_refusal(admin: str, token_file: Path | None) -> tuple[str, str] | None:
@@ -114,31 +109,6 @@ def _find_source_login_refusal(admin: str, token_file: Path | None) -> tuple[str
                 if refusal := find_refused_login_problem(api.get_binlog_syncer_status(channel=channel)):
                     return refusal
     return None
-
-
-def _mixed_auth_warnings(known: Sequence[ClusterMemberData], statuses: Mapping[str, MemberStatusData]) -> list[str]:
-    """Return a warning if some members will require credentials after the upgrade while others will not; otherwise an
-    empty list.
-    """
-    from kingbus.state.authentication import MIN_VERSION_FOR_AUTH_ANNOUNCEMENT
-
-    problems = [each for status in statuses.values() for each in iter_member_problems(status)]
-    if of_members := [each["text"] for each in problems if each["code"] == ProblemCode.AUTH_MIXED]:
-        return of_members[:1]
-    reported = {key: status.get("log_version") for key, status in statuses.items()}
-    versions = [reported.get(each["Id"]) or 0 for each in known]
-    if len(known) < 2 or min(versions) >= MIN_VERSION_FOR_AUTH_ANNOUNCEMENT:
-        return []
-    # These members are too old to report that only some of them require authentication, so test each member's URLs
-    # directly.
-    warning = mixed_auth_warning(
-        {
-            each["name"]: probe_auth_requirement(each["adminURLs"][0], each["peerURLs"][0])
-            for each in known
-            if each["adminURLs"] and each["peerURLs"]
-        }
-    )
-    return [warning] if warning else []
 
 
 def _fetch_applied_index(member: ClusterMemberData, token_file: Path | None, *, via: str) -> int | None:

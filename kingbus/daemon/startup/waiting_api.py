@@ -14,12 +14,12 @@ from kingbus import __version__, metrics
 from kingbus.admin.api import replies
 from kingbus.admin.api.codes import CATCHING_UP, NODE_WAITING
 from kingbus.admin.api.errors import body_of, no_leader
-from kingbus.admin.api.portable_json import portable
 from kingbus.admin.api.schema import member_id_text
 from kingbus.admin.common.views import describe_problems
 from kingbus.admin.http.access import HEALTH_PATHS, AccessMiddleware, AccessSettings, AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.http.answers import build_success_response
 from kingbus.admin.http.rules import READ_ONLY_HTTP_METHODS, route_template_for_path
+from kingbus.inputs.portable_json import portable
 from kingbus.membership.cluster import Cluster
 from kingbus.node.admission import Wait, WaitKind
 from kingbus.problems import Problem, ProblemCode

@@ -14,8 +14,7 @@ from kingbus.health.checks.clocks import describe_wrong_clocks
 from kingbus.health.checks.finding import CauseLink, Finding
 from kingbus.health.checks.members import members_with_another_log
 from kingbus.health.quorum import RaftQuorumStatus
-from kingbus.health.released_texts import get_receiver_error_code, read_obstacle_kind
-from kingbus.health.report import ClusterHealthReport
+from kingbus.health.report import ClusterHealthReport, get_receiver_error_code, read_obstacle_kind
 from kingbus.health.status_rows import (
     build_member_table_rows,
     build_replica_display_names,

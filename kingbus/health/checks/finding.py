@@ -10,7 +10,6 @@ from functools import reduce
 from typing import Final, NamedTuple, get_args
 
 from kingbus.api_types import MeasuresData, ProblemData
-from kingbus.health.released_texts import complete_problem
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.subjects import Subject, SubjectKind
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE, get_problem_kind
@@ -225,7 +224,6 @@ def finding_from_member_problem(
     If the problem's code is unknown, because the member runs a newer version, the severity that the member reported is
     used.
     """
-    problem = complete_problem(problem)
     code, severity, step = problem["code"], problem["severity"], problem.get("step", "")
     texts |= {"action": step, "advice": "" if problem["action"] == step else problem["action"]}
     if code not in PROBLEM_KINDS_BY_CODE:
@@ -234,16 +232,16 @@ def finding_from_member_problem(
     else:
         is_mild = bool(PROBLEM_KINDS_BY_CODE[code].only_warning_if) and (is_mild or severity == "warning")
         found = build_finding(code, subject, problem["text"], is_mild=is_mild, **texts)
-    if other := problem["step_if_unsafe"]:
+    if other := problem.get("step_if_unsafe"):
         found = replace(found, remedies=(Remedy(found.action, found.advice, Need.SAFE_COMMITS), Remedy(other, other)))
     return replace(
         found,
         # An effect that only a newer release knows counts as a risk.
-        effect=_EFFECTS.get(problem["effect"] or found.effect, Effect.CHANGES_ROLE),
-        advice_erases=found.advice_erases or problem["advice_erases"],
+        effect=_EFFECTS.get(problem.get("effect") or found.effect, Effect.CHANGES_ROLE),
+        advice_erases=found.advice_erases or problem.get("advice_erases", False),
         is_cause_unknown=problem.get("is_cause_unknown", False),
-        awaits_guard=problem["awaits_guard"],
-        shown_text=problem["shown_text"],
+        awaits_guard=problem.get("awaits_guard", False),
+        shown_text=problem.get("shown_text", ""),
         is_reported=True,
     )
 

@@ -13,7 +13,6 @@ from kingbus.health.checks.empty_members import advise_on_empty_voters, describe
 from kingbus.health.checks.finding import Finding, build_finding, finding_from_member_problem
 from kingbus.health.checks.warnings import list_self_reported_problems
 from kingbus.health.quorum import RaftQuorumStatus
-from kingbus.health.released_texts import has_another_log
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.status_rows import build_member_table_rows
 from kingbus.health.subjects import CLUSTER_SUBJECT
@@ -44,7 +43,7 @@ def _members_reporting_a_leader(report: ClusterHealthReport) -> list[str]:
 
 def members_with_another_log(report: ClusterHealthReport) -> list[str]:
     """Return the members whose log differs from the asked node's."""
-    return [each["name"] for each in build_member_table_rows(report) if has_another_log(each)]
+    return [each["name"] for each in build_member_table_rows(report) if each.get("has_another_log")]
 
 
 def check_different_logs(report: ClusterHealthReport) -> Iterator[Finding]:

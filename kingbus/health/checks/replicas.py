@@ -11,7 +11,6 @@ from kingbus.api_types import InstanceData, SeenReplicaData
 from kingbus.health import replica_states
 from kingbus.health.checks.finding import Finding, build_finding
 from kingbus.health.checks.warnings import list_self_reported_problems
-from kingbus.health.released_texts import is_marked_as_connector
 from kingbus.health.report import ClusterHealthReport, list_connected_replicas
 from kingbus.health.status_rows import build_member_table_rows, build_replica_display_names, receiver_status_by_channel
 from kingbus.health.summary import (
@@ -23,6 +22,7 @@ from kingbus.health.summary import (
 )
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE, is_managed
 from kingbus.problems import Effect, ProblemCode
+from kingbus.state.old_records import is_marked_as_connector
 from kingbus.texts import (
     add_channel_option_to_commands,
     format_instance_add_command,

@@ -11,8 +11,7 @@ from kingbus.health.checks.addresses import best_candidate, fill_addresses
 from kingbus.health.checks.finding import Finding, build_finding, finding_from_member_problem
 from kingbus.health.checks.warnings import list_self_reported_problems
 from kingbus.health.quorum import RaftQuorumStatus
-from kingbus.health.released_texts import get_receiver_error_code, read_obstacle_kind
-from kingbus.health.report import ClusterHealthReport
+from kingbus.health.report import ClusterHealthReport, get_receiver_error_code, read_obstacle_kind
 from kingbus.health.source_effects import (
     COMMITS_WAIT_TEXT,
     advise_semi_sync_off,

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 from kingbus.api_types import ProblemData
 from kingbus.health.checks.finding import Finding, finding_from_member_problem, iter_member_measurements
-from kingbus.health.released_texts import iter_member_problems
 from kingbus.health.report import ClusterHealthReport
 from kingbus.health.summary import list_missed_replicas
 from kingbus.health.table import get_problem_kind
@@ -19,8 +18,8 @@ def list_self_reported_problems(report: ClusterHealthReport) -> list[tuple[str, 
     """
     status = report["cluster_status"]
     if status is None:
-        return [(report["node"]["name"], each) for each in iter_member_problems(report["node"])]
-    return [(member["name"], each) for member in status["members"] for each in iter_member_problems(member)]
+        return [(report["node"]["name"], each) for each in report["node"].get("problems", ())]
+    return [(member["name"], each) for member in status["members"] for each in member.get("problems", ())]
 
 
 def convert_self_reported_problems(report: ClusterHealthReport) -> Iterator[Finding]:

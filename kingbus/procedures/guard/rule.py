@@ -12,7 +12,6 @@ from enum import Enum, auto
 from typing import Final
 
 from kingbus.api_types import GuardViewData
-from kingbus.health.released_texts import read_obstacle
 from kingbus.procedures.channel.attachment import KEPT_NET_TIMEOUT_SECONDS_MAX
 from kingbus.procedures.shared import read_only, relay_users
 from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
@@ -26,7 +25,7 @@ from kingbus.source.choice.fitness import (
     rank_for_failover,
 )
 from kingbus.state.choice import count_gtids_of_other_servers
-from kingbus.state.failover_obstacles import FailoverObstacle, FailoverObstacleKind, cool_down_obstacle
+from kingbus.state.failover_obstacles import FailoverObstacle, FailoverObstacleKind, cool_down_obstacle, read_obstacle
 from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
 from kingbus.state.promotion import OPEN, PROMOTION_BEGUN, PROMOTION_CALLING_OFF, PROMOTION_SOURCE_SWITCHED
 

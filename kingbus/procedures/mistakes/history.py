@@ -13,7 +13,6 @@ from typing import Any, Final
 from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.health.released_texts import derive_search_warning_codes
 from kingbus.inputs.table_patterns import exact_table_pattern
 from kingbus.procedures.mistakes.finding import SEARCH_RESULT_LINE_TIMEOUT_SECONDS
 from kingbus.procedures.mistakes.log.found import (
@@ -29,7 +28,7 @@ from kingbus.procedures.mistakes.log.transactions import TransactionReader
 from kingbus.procedures.mistakes.selection import RELAY_BEHIND_HINT, TransactionSelection, find_selected_transactions
 from kingbus.procedures.mistakes.summary import SelectionSummary
 from kingbus.procedures.progress import ProgressBarUpdate
-from kingbus.search.limits import SearchWarningCode
+from kingbus.search.limits import SearchWarningCode, read_search_warning_codes
 from kingbus.search.question import SEARCH_RESULTS_MAX, format_transaction_gtids, transactions
 from kingbus.statements.statement import CHANGE_KIND_DDL, QualifiedTableName
 from kingbus.texts import escape_and_truncate
@@ -101,7 +100,7 @@ class StoredBinlogApiClient:
         if not 0 < len(text) < _GTID_SET_CHARS_MAX:
             return [], False
         found, last = self._search_binlog(gtid=text, limit=limit)
-        return found, SearchWarningCode.GAP in derive_search_warning_codes(last)
+        return found, SearchWarningCode.GAP in read_search_warning_codes(last)
 
     def stream_transactions(
         self,
@@ -237,7 +236,7 @@ class StoredBinlogApiClient:
             return [], ""
         text = format_transaction_gtids(later)
         found, last = self._search_binlog(kind=CHANGE_KIND_DDL, gtid=text if len(text) < _GTID_SET_CHARS_MAX else None)
-        unseen = "the log has a gap" if SearchWarningCode.GAP in derive_search_warning_codes(last) else ""
+        unseen = "the log has a gap" if SearchWarningCode.GAP in read_search_warning_codes(last) else ""
         return [
             hit for hit in found if _is_later_transaction(hit, first, later)
         ], "the log has too much DDL to be searched completely" if last["is_cut"] else unseen
@@ -258,7 +257,7 @@ class StoredBinlogApiClient:
             found, last = self._search_binlog(
                 kind=CHANGE_KIND_DDL, gtid=text if len(text) < _GTID_SET_CHARS_MAX else None
             )
-            if not (last["is_cut"] or SearchWarningCode.GAP in derive_search_warning_codes(last)):
+            if not (last["is_cut"] or SearchWarningCode.GAP in read_search_warning_codes(last)):
                 return list(takewhile(lambda hit: not _is_later_transaction(hit, first, later), found))
         return []
 

@@ -9,7 +9,6 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.api_types import InstanceData, SyncerStatusData
-from kingbus.health.released_texts import does_hint_erase
 from kingbus.health.table import get_problem_kind, is_managed
 from kingbus.procedures.readiness.inspection import ServerInspection, VariableOrigin
 from kingbus.procedures.readiness.shortfalls import CheckedFeature, UnmetRequirement
@@ -141,7 +140,7 @@ def list_unmet_candidate_requirements(
     # history with the relay's, and knows the privileges of the guard's MySQL user.
     if row["verdict"] in {"unfit", "unreachable"} and row["code"] not in known:
         text = f"the relay reports: {row['reason']}"
-        action = _ASK_STATUS_ADVICE if does_hint_erase(row) and not is_source_sound else row["hint"]
+        action = _ASK_STATUS_ADVICE if row.get("hint_erases") and not is_source_sound else row["hint"]
         shortfalls.append(UnmetRequirement(feature=CheckedFeature.FAILOVER, text=text, action=action))
     explained = {name for each in shortfalls for name in each.my_cnf_options} | _BINLOG_FILTER_OPTIONS
     return [

@@ -7,7 +7,7 @@ from typing import Final
 
 from kingbus.api_types import SyncerStatusData
 from kingbus.gtid_texts import SWITCH_GTIDS_ON_HINT
-from kingbus.health.released_texts import read_obstacle_kind
+from kingbus.health.report import read_obstacle_kind
 from kingbus.problems import ProblemCode
 from kingbus.procedures.readiness.shortfalls import CheckedFeature, UnmetRequirement
 from kingbus.state.failover_obstacles import FailoverObstacleKind

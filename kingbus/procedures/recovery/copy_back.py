@@ -9,7 +9,6 @@ from typing import Any, Final
 from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.health.released_texts import derive_search_warning_codes
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.table_patterns import TablePatterns, exact_table_pattern
 from kingbus.procedures.mistakes.finding import search_binlog
@@ -20,7 +19,7 @@ from kingbus.procedures.recovery.selection import format_only_option, is_table_s
 from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.procedures.recovery.warnings import relay_behind_source_warning
 from kingbus.recovery.plan import find_missing_gtids
-from kingbus.search.limits import may_have_missed
+from kingbus.search.limits import may_have_missed, read_search_warning_codes
 from kingbus.search.question import format_transaction_gtids, transactions
 from kingbus.statements.statement import CHANGE_KIND_DDL, QualifiedTableName
 from kingbus.texts import quote_shell_word, quote_sql_identifier
@@ -85,7 +84,7 @@ def may_have_newer_rows(
     hits = [line["found"] for line in lines if "found" in line]
     if any(hit["rows"] or hit["kind"] != CHANGE_KIND_DDL for hit in hits):
         return True
-    return last is not None and (last["is_cut"] or may_have_missed(derive_search_warning_codes(last), given))
+    return last is not None and (last["is_cut"] or may_have_missed(read_search_warning_codes(last), given))
 
 
 def build_copy_back_commands(

@@ -11,7 +11,6 @@ from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.api_types import BeginRecovery, LeftOut, RecoveryPlanData
 from kingbus.backoff import ExponentialBackoff
 from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
-from kingbus.health.released_texts import list_skipped_table_definitions
 from kingbus.inputs.addresses import Address
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.mistakes.history import StoredBinlogApiClient
@@ -212,7 +211,7 @@ class PointInTimeRecovery:
 
     def _record_recovered_tables(self, scope: RecoveryTableFilter | None) -> None:
         if scope is not None:
-            self.unapplied = list_skipped_table_definitions(scope.filter_effects)
+            self.unapplied = scope.filter_effects.get("table_definitions") or []
             texts = (text for text in self.planner.only if text not in scope.added_patterns)
             asked = TablePatterns.from_patterns(texts, scope.table_patterns.ignore_case)
             tables = sorted(self._target.list_user_tables_and_sequences(), key=str)

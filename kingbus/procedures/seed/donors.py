@@ -12,7 +12,7 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.health.released_texts import get_receiver_error_code
+from kingbus.health.report import get_receiver_error_code
 from kingbus.problems import ProblemCode
 from kingbus.procedures import roles
 from kingbus.procedures.loop import DeadlinePassedError, PollingLoop

@@ -9,7 +9,6 @@ from functools import partial
 
 from kingbus.api_types import SyncerStatusData
 from kingbus.errors import KingbusError
-from kingbus.health.released_texts import advises_statements
 from kingbus.problems import ProblemCode
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.shared import events, relay_accounts, statements
@@ -95,5 +94,5 @@ def list_further_warnings(status: SyncerStatusData, notes: Sequence[str]) -> lis
     return [
         f"{each['text']}. To do: {each['action']}"
         for each in status.get("problems", ())
-        if each["code"] == ProblemCode.LOCKOUT_RISK and not any(advises_statements(each, e) for e in advised)
+        if each["code"] == ProblemCode.LOCKOUT_RISK and each.get("statements") not in advised
     ]

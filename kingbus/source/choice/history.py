@@ -7,7 +7,6 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.gtid_texts import split_into_arguments
-from kingbus.health.released_texts import derive_divergence_kind
 from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession
 from kingbus.problems import Effect, Problem, ProblemCode
 from kingbus.servers.errors import MissingTransactionsError
@@ -15,6 +14,7 @@ from kingbus.servers.server_info import SourceInfo, is_current_source
 from kingbus.source.choice.flavors.server_sets import COMPARED_TRANSACTIONS_MAX, Gtid
 from kingbus.state.choice import select_gtids_written_by
 from kingbus.state.divergence import DIVERGENCE_REASON_CHARS_MAX
+from kingbus.state.old_records import derive_divergence_kind
 from kingbus.texts import remove_backticks
 
 
@@ -37,9 +37,7 @@ _DIVERGENCE_MESSAGES: Final = {
     DivergenceKind.EMPTIED: "has empty transactions in place of some that the relay has: {}",
     DivergenceKind.WITHOUT_GTIDS: "has written transactions without GTIDs, which replicas cannot get",
 }
-"""The message for each way in which a server's transactions can differ from the relay's. Do not change the wording:
-nodes with Raft log version 11 or older parse these texts to tell the kinds apart.
-"""
+"""The message for each way in which a server's transactions can differ from the relay's."""
 
 
 class SourceHistoryDivergedError(MissingTransactionsError):

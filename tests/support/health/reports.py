@@ -7,9 +7,12 @@ from typing import Any
 import pytest
 
 from kingbus.admin.api.replies import MeasuresData
+from kingbus.admin.common.views import describe_problems
 from kingbus.admin.status import cluster_status
 from kingbus.cli.status import fetch_cluster_health_report
 from kingbus.pb.command_pb2 import ServerConfig, SourceConfig
+from kingbus.problems import Problem, ProblemCode
+from kingbus.state.old_records import derive_journal_warning_code
 from tests.support.admin.fakes import FakeArchive, FakeReceiverStatus, Pair
 from tests.support.admin.running_api import RunningApi
 from tests.support.health.replicas import attached
@@ -80,8 +83,10 @@ def member(name: str, **told: Any) -> Fault:
     return fault
 
 
-def warns(text: str) -> Fault:
-    return member("n1", warnings=[text])
+def warns(text: str, name: str = "n1") -> Fault:
+    """Let a member raise a problem, with the code that a journal's line with this text has."""
+    raised = Problem(code=ProblemCode(derive_journal_warning_code(name, text)), text=text)
+    return member(name, warnings=[text], problems=[each.model_dump() for each in describe_problems([raised], name)])
 
 
 def archive(**told: Any) -> Fault:

@@ -10,6 +10,7 @@ from kingbus.health.checks.examination import find_problems
 from kingbus.state.failover_obstacles import (
     END_MAINTENANCE_COMMAND,
     PAUSE_OBSTACLE,
+    describe_obstacle,
 )
 from tests.support.health.reports import Captured, Facts
 
@@ -77,13 +78,13 @@ def shown(report: Any, capsys: Captured) -> str:
     return capsys.readouterr().out
 
 
-def advising(code: str, subject: str, step: str) -> Facts:
-    return problem(code, subject, code) | {"step": step, "action": step}
+def advising(code: str, subject: str, step: str, **told: object) -> Facts:
+    return problem(code, subject, code) | {"step": step, "action": step} | told
 
 
 def paused(*problems: Facts, **told: object) -> Facts:
     pause = {"maintenance_until": UNTIL, "maintenance_by": "ann"} | told
     return {
-        "failover": failover(candidate=None, obstacle=PAUSE_OBSTACLE.text, **pause),
-        "problems": [*problems, advising("failover-unready", DB1, END_MAINTENANCE_COMMAND)],
+        "failover": failover(candidate=None, **describe_obstacle(PAUSE_OBSTACLE), **pause),
+        "problems": [*problems, advising("failover-unready", DB1, END_MAINTENANCE_COMMAND, effect="changes-role")],
     }

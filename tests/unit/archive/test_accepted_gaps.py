@@ -13,11 +13,10 @@ from kingbus.archive.verify import find_catalogue_faults, list_accepted_gaps
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.ingest import BinlogStreamParser
-from kingbus.health.released_texts import derive_search_warning_codes
 from kingbus.pb.command_pb2 import AcceptGap, Command, Purge, ReceiverSession, SourceChoice
 from kingbus.recovery.plan import plan_recovery
 from kingbus.relay.check import verify_state_against_raft_log
-from kingbus.search.limits import SearchWarningCode, join_search_warnings
+from kingbus.search.limits import SearchWarningCode, join_search_warnings, read_search_warning_codes, warnings_as_json
 from kingbus.search.question import SearchRequest, build_uncovered_range_warnings
 from kingbus.search.stop_position import RecoveryStopPointNotFoundError, find_recovery_stop_position
 from kingbus.search.whole_log import open_log_with_archive
@@ -204,7 +203,7 @@ async def test_search_and_recovery_report_the_gtids_of_an_accepted_gap_as_missin
         limits = await build_uncovered_range_warnings(log, SearchRequest(given, limit=9))
         told = join_search_warnings(limits)
         assert told == limits[SearchWarningCode.GAP]
-        assert derive_search_warning_codes({"warning": told}) == {SearchWarningCode.GAP} if is_told else not told
+        assert read_search_warning_codes(warnings_as_json(limits)) == {SearchWarningCode.GAP} if is_told else not told
         assert told.startswith(f"{gtids(GAP)} is in an accepted gap") if is_told else not told
 
 

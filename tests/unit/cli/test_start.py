@@ -32,25 +32,6 @@ def test_cli_startup_does_not_import_slow_packages(log: RelayNode, command: str)
     assert imported & set(MODULE_BY_SUBCOMMAND.values()) == {MODULE_BY_SUBCOMMAND[command.split(maxsplit=1)[0]]}
 
 
-@pytest.mark.process
-def test_a_guard_imports_at_its_start_what_an_error_reply_needs() -> None:
-    """An upgrade replaces the files under a running guard. This one ends at its malformed candidate."""
-    words = [
-        sys.executable,
-        "-c",
-        _LISTING_IMPORTS,
-        "source",
-        "guard",
-        "--as",
-        "guard",
-        "--candidate",
-        "127.0.0.1:port",
-    ]
-    ended = subprocess.run(words, capture_output=True, text=True, check=False, timeout=60)
-    assert ended.returncode == 2, ended.stderr
-    assert "kingbus.health.released_texts" in ended.stdout.split()
-
-
 def _help(root: Any, name: str) -> str:
     command = root.commands[name]
     parent = root.context_class(root, **root.context_settings)

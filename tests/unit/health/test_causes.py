@@ -41,6 +41,8 @@ def site(*problems: dict[str, str], replicas: tuple[str, ...] = (), has_guard: b
         for address, identity in zip(replicas, "bc", strict=False)
     ]
     failover = {"guards": ["g"] if has_guard else []}
+    if any(each["step"] == LIST_INSTANCES_COMMAND for each in problems):
+        failover |= {"obstacle": "no replica is fit", "obstacle_kind": "no-candidate"}
     return source(current_addr=SOURCE, problems=list(problems), instances=rows, failover=failover)
 
 

@@ -17,11 +17,17 @@ from kingbus.state.failover_obstacles import (
 from tests.support.health.reports import Captured, Facts, dead
 from tests.support.health.sites import DB1, DB2, DB3, DOWN, UNTIL, advising, failover, guarded, paused, promotion, shown
 
-NO_GUARD = failover(guards=[], candidate=None, obstacle="no guard runs")
+NO_GUARD = failover(guards=[], candidate=None, obstacle="no guard runs", obstacle_kind="no-guard")
 
 
-READ_ONLY = advising("demoted", DB1, "wait for a guard to make it writable, or SET GLOBAL read_only = OFF")
-SEED = advising("instance-suspect", DB3, f"kingbus instance seed {DB3} --as USER")
+READ_ONLY = advising(
+    "demoted",
+    DB1,
+    "wait for a guard to make it writable, or SET GLOBAL read_only = OFF",
+    effect="waits",
+    awaits_guard=True,
+)
+SEED = advising("instance-suspect", DB3, f"kingbus instance seed {DB3} --as USER", effect="erases", advice_erases=True)
 
 
 def plan_of(report: Facts, **options: str) -> Plan:
@@ -47,7 +53,7 @@ def test_the_step_is_to_wait_until_a_planned_restart_is_over(healthy: Facts, tol
 @pytest.mark.parametrize("told", [{}, DOWN])
 def test_no_text_shows_the_command_that_ends_the_pause(healthy: Facts, told: Facts, capsys: Captured) -> None:
     report = guarded(healthy, **paused(), **told)
-    report["source"]["problems"][0]["text"] = PAUSE_OBSTACLE.text
+    report["source"]["problems"][0] |= {"text": PAUSE_OBSTACLE.text, "shown_text": PAUSE_OBSTACLE.paused_text}
     screen = shown(report, capsys)
     assert "maintenance off" not in screen + repr(plan_of(report))
     assert ("command with off" in screen) == (not told)
@@ -63,6 +69,7 @@ def test_a_restarted_source_is_not_said_to_commit(healthy: Facts, capsys: Captur
 @pytest.mark.parametrize("is_safe", [True, False])
 def test_the_cool_down_offers_only_a_safe_promotion(healthy: Facts, is_safe: bool) -> None:
     cooling = advising("cool-down", DB1, "wait for the cool-down; if the source dies meanwhile, promote by hand")
+    cooling |= {"effect": "waits", "step_if_unsafe": "wait for the cool-down"}
     plan = plan_of(guarded(healthy, problems=[cooling], commits_are_safe=is_safe))
     assert ("dies meanwhile" in repr(plan)) == is_safe
 
@@ -75,12 +82,6 @@ def test_without_an_answer_the_status_names_the_exit(options: list[str], code: i
         assert run_cli_command(["status", "--admin", url, *options]) == code
     said = capsys.readouterr().err
     assert NO_RESTART_TEXT in said and "source semi-sync off" in said
-
-
-def test_the_pause_of_an_older_leader_is_respected(healthy: Facts) -> None:
-    told = paused(maintenance_until=None, maintenance_by="") | DOWN
-    (step,) = actions(guarded(healthy, **told))
-    assert step.startswith("wait: an operator has paused the guards for")
 
 
 def test_the_pause_is_ended_once_the_source_has_restarted(healthy: Facts) -> None:
@@ -96,7 +97,7 @@ def test_a_promotion_by_hand_is_advised_only_without_a_guard(healthy: Facts) -> 
     finish = f"kingbus source failover --to {DB2} --as USER"
     begun = DOWN | {
         "promotion": promotion(age=1, state="begun", candidate=DB2, replaces=DB1),
-        "problems": [advising("promotion-open", DB2, finish)],
+        "problems": [advising("promotion-open", DB2, finish, effect="changes-role")],
     }
     for told in (DOWN, begun):
         (step,) = actions(guarded(healthy, **told))
@@ -119,7 +120,7 @@ def test_no_server_is_erased_while_the_source_is_down(healthy: Facts) -> None:
 
 
 def test_erasing_is_no_alternative_either_while_the_source_is_down(healthy: Facts) -> None:
-    verify = SEED | {"step": f"kingbus instance verify {DB3} --as USER"}
+    verify = SEED | {"step": f"kingbus instance verify {DB3} --as USER", "effect": "none"}
     assert "instance seed" in repr(plan_of(guarded(healthy, problems=[verify])))
     assert "instance seed" not in repr(plan_of(guarded(healthy, problems=[verify], **DOWN)))
 

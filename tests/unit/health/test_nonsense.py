@@ -18,7 +18,6 @@ from kingbus.admin.failover.readiness import SourceContact, combine_reports, des
 from kingbus.admin.failover.suspect_advice import Completeness, possible_row_loss_problem
 from kingbus.health.checks.examination import find_problems
 from kingbus.health.next_step import choose_next_step
-from kingbus.health.released_texts import complete_problem
 from kingbus.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.problems import Effect, Problem
@@ -37,10 +36,6 @@ NOW = 1_800_000_000
 SENTENCES = {
     *("text", "problem", "cause", "action", "advice", "headline", "plural", "shown_text", "step", "step_if_unsafe"),
     *("obstacle", "obstacle_cause", "obstacle_paused_text", "guards_unknown", "error", "reason", "hint"),
-}
-ADDED_IN_0_7 = {
-    *("effect", "advice_erases", "step_if_unsafe", "awaits_guard", "shown_text"),
-    *("obstacle_kind", "obstacle_seconds", "obstacle_cause", "obstacle_paused_text"),
 }
 UNSAFE_AT_LEADER = obstacles.unsafe_commits_obstacle("semi-sync was off")
 OBSTACLES = [
@@ -65,10 +60,6 @@ def as_sent(message):
 
 def as_nonsense(message):
     return {key: nonsense(value) if key in SENTENCES else value for key, value in message.items()}
-
-
-def as_of_0_6(message):
-    return {key: value for key, value in message.items() if key not in ADDED_IN_0_7}
 
 
 def scrambled(found):
@@ -148,17 +139,6 @@ def test_nonsense_changes_no_decision(healthy, obstacle):
         assert choices(garbled, [*map(scrambled, find_problems(garbled, NOW))]) == expected, scene
 
 
-@pytest.mark.parametrize("obstacle", OBSTACLES, ids=lambda each: each and each.kind)
-def test_messages_of_an_older_release_give_the_same_plan(healthy, obstacle):
-    def outcome(scene, send):
-        decision, report = play(healthy, obstacle, scene, send)
-        plan = choose_next_step(report, find_problems(report, NOW))
-        return decision, plan.next_step_as_json(), [(each.text, each.action, each.advice) for each in plan.problems]
-
-    for scene in SCENES:
-        assert outcome(scene, as_of_0_6) == outcome(scene, as_sent), scene
-
-
 @pytest.mark.parametrize("is_safe", [False, True])
 def test_a_reworded_promotion_is_advised_only_while_commits_are_safe(healthy, is_safe):
     _, report = play(healthy, UNSAFE_AT_LEADER, ([], "runs", False, is_safe), as_nonsense)
@@ -194,6 +174,11 @@ def test_each_risky_command_is_declared():
         ),
     ]
     for told in map(dict, describe_problems(problems)):
-        by_words = complete_problem(as_of_0_6(told))
-        assert by_words["effect"] in {"", Effect.NONE, told["effect"]}, told
-        assert told["advice_erases"] or told["effect"] == Effect.ERASES or not by_words["advice_erases"], told
+        if "kingbus instance seed" in told["step"]:
+            assert told["effect"] == Effect.ERASES, told
+        elif re.search(r"kingbus source (failover|reseeded|rejoin|maintenance|semi-sync [^`]*\boff)", told["step"]):
+            assert told["effect"] == Effect.CHANGES_ROLE, told
+        elif told["step"].startswith("wait"):
+            assert told["effect"] == Effect.WAITS, told
+        if "kingbus instance seed" in told["action"]:
+            assert told["advice_erases"] or told["effect"] == Effect.ERASES, told

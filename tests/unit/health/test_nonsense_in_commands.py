@@ -19,13 +19,12 @@ from kingbus.admin.common.views import describe_archive_status, describe_problem
 from kingbus.admin.journal import observations
 from kingbus.admin.journal.change_detector import OVER
 from kingbus.admin.journal.endings import Evidence
-from kingbus.admin.recovery.filter_plan import OnlyData
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.archive.verify import DirectArchiveVerifier, verify_all_archived_files
 from kingbus.cli.source.guard import _connect_when_relay_is_up
 from kingbus.errors import KingbusError
-from kingbus.health import first_screen, released_texts
+from kingbus.health import first_screen
 from kingbus.health.checks.examination import find_problems
 from kingbus.health.checks.finding import build_finding
 from kingbus.health.site import summarize_channels
@@ -52,7 +51,6 @@ from tests.support.source.server_info import source_info
 
 NONSENSE = "blurb"
 SENTENCES = {"text", "action", "step", "error", "problem", "message"}
-NEW_FIELDS = {"statements", "has_conflict", "is_missing", "table_definitions"}
 MARIADB = ReplicationSqlDialect.from_version_string("10.11.19-MariaDB")
 
 
@@ -64,11 +62,7 @@ def as_nonsense(message):
     return {key: value and NONSENSE if key in SENTENCES else value for key, value in dict(message).items()}
 
 
-def as_older(message):
-    return {key: value for key, value in dict(message).items() if key not in NEW_FIELDS}
-
-
-each_form = pytest.mark.parametrize("send", [as_sent, as_nonsense, as_older])
+each_form = pytest.mark.parametrize("send", [as_sent, as_nonsense])
 
 
 def test_skipped_triggers_and_foreign_keys_are_told_from_other_definitions():
@@ -83,18 +77,15 @@ def test_skipped_triggers_and_foreign_keys_are_told_from_other_definitions():
     found = builder.found
     assert "view shop.totals" in found.skipped_definition_changes
     assert "trigger shop.stamp" in found.table_definitions
-    older = {"definitions": found.skipped_definition_changes}
-    assert set(released_texts.list_skipped_table_definitions(older)) == found.table_definitions
+    assert "view shop.totals" not in found.table_definitions
 
 
 @pytest.mark.parametrize("told", [[], [NONSENSE]])
 def test_the_warning_of_lost_triggers_follows_the_list_in_the_reply(told):
-    survey = OnlyData.model_construct(definitions={NONSENSE: "g", "trigger of a view": "g"}, table_definitions=told)
     restored = SimpleNamespace(
         list_tables_with_float_columns=set, list_system_versioned_tables=set, list_foreign_keys=list
     )
-    unapplied = released_texts.list_skipped_table_definitions(dict(survey))
-    warnings = list_copy_back_warnings([], restored, only=[], unapplied=unapplied, renamed={})
+    warnings = list_copy_back_warnings([], restored, only=[], unapplied=told, renamed={})
     assert [f"lacks the changes of {NONSENSE}." in each for each in warnings] == [True] * len(told)
 
 
@@ -110,7 +101,7 @@ async def test_another_clusters_archive_is_told_from_a_store_that_fails(send, is
         await node.archiver.run()
     reply = send(describe_archive_status(node.archiver))
     assert reply["error"]
-    assert released_texts.has_archive_conflict(reply) is is_foreign
+    assert reply["has_conflict"] is is_foreign
 
 
 @each_form
@@ -169,7 +160,6 @@ def test_the_reason_for_a_recommended_setting_is_not_cut_from_its_hint():
     ("body", "outcome"),
     [
         ({"message": NONSENSE, "code": "wrong-login"}, InterruptedError),
-        ({"message": "the name or the password is wrong"}, InterruptedError),
         ({"message": NONSENSE}, AdminApiError),
     ],
 )
@@ -195,7 +185,12 @@ def test_a_guard_waits_only_if_an_account_was_refused(body, outcome):
 
 @pytest.mark.parametrize(
     ("told", "is_shortened"),
-    [({}, True), ({"is_guarded": False}, False), ({"guards_unknown": NONSENSE}, False), ({"candidate": DB1}, False)],
+    [
+        ({}, True),
+        ({"is_guarded": False}, False),
+        ({"obstacle_kind": "guards-unknown", "guards_unknown": NONSENSE}, False),
+        ({"candidate": DB1}, False),
+    ],
 )
 def test_only_a_known_obstacle_of_expected_guards_is_shortened(healthy, told, is_shortened):
     readiness = failover(candidate=None, obstacle=NONSENSE) | told

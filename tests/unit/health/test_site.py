@@ -80,7 +80,9 @@ def test_an_archive_that_was_never_read_is_not_called_empty(healthy: Facts, caps
 
 
 def test_guards_that_a_new_leader_has_not_heard_are_not_missing(healthy: Facts) -> None:
-    found = failover(guards=[], candidate=None, obstacle="too early", guards_unknown="too early")
+    found = failover(
+        guards=[], candidate=None, obstacle="too early", obstacle_kind="guards-unknown", guards_unknown="too early"
+    )
     site = site_of(guarded(healthy, failover=found))
     assert site["guards"]["text"] == site["successor"]["text"] == "not known: too early"
     assert not site["guard_rows"]

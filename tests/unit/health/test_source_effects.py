@@ -5,7 +5,8 @@ import pytest
 from kingbus.health.checks.sources import _build_not_replicating_finding
 from kingbus.health.source_effects import describe_waiting_commits
 from kingbus.state.failover_obstacles import (
-    END_MAINTENANCE_COMMAND,
+    PAUSE_OBSTACLE,
+    describe_obstacle,
 )
 
 ON = {"enabled": "ON", "timeout": "10000", "wait_no_replica": "ON"}
@@ -33,7 +34,7 @@ def test_no_promotion_is_advised_during_maintenance() -> None:
     down = {"status": "connecting", "error": "refused"}
     assert "promote" in _build_not_replicating_finding(down, "source").action
     paused = _build_not_replicating_finding(
-        down | {"problems": [{"code": "failover-unready", "step": END_MAINTENANCE_COMMAND}]}, "source"
+        down | {"failover": {"candidate": None, **describe_obstacle(PAUSE_OBSTACLE)}}, "source"
     )
     assert paused.action.startswith("start the source again")
     assert "promote" not in paused.advice

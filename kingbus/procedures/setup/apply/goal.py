@@ -3,13 +3,12 @@
 from functools import partial
 from typing import Final
 
-from kingbus.health.released_texts import read_obstacle
 from kingbus.problems import ProblemCode
 from kingbus.procedures.readiness.runner import assess_channel_readiness
 from kingbus.procedures.readiness.shortfalls import CheckedFeature, select_blocking_requirements
 from kingbus.procedures.setup.apply.context import PULL_SECONDS_MAX, Context
 from kingbus.procedures.setup.folder.site import SetupError
-from kingbus.state.failover_obstacles import FailoverObstacleKind
+from kingbus.state.failover_obstacles import FailoverObstacleKind, read_obstacle
 
 OTHER_GUARDS_SECONDS_MAX: Final = 10.0
 _PAUSE_HINTS: Final = {

@@ -19,7 +19,6 @@ from kingbus.admin.api.client import (
 )
 from kingbus.admin.api.client_tls import ClientTls
 from kingbus.errors import NOTHING_CHANGED, KingbusError
-from kingbus.health.released_texts import has_archive_conflict
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.adoption.checks import TemporaryObstacleError
 from kingbus.procedures.member import prepare_retry_of_failed_request
@@ -159,7 +158,7 @@ class SiteNodes:
         # Only the leader notices a cluster that has left its list of backups, but no binlog file.
         for node in self._site.nodes:
             found = self.client(node).get_archive()
-            if found and (found["files"] or found["recoverable_gtid_set"] or has_archive_conflict(found)):
+            if found and (found["files"] or found["recoverable_gtid_set"] or found.get("has_conflict")):
                 return found["target"]
         return ""
 

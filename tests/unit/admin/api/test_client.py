@@ -77,16 +77,10 @@ def test_a_truncated_reply_line_raises_an_admin_api_error(line: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    ("status", "message", "is_advised"),
-    [
-        (404, "no such route: /cluster/stop-turn", True),
-        (400, "leave_out is not known", True),
-        (404, "there is no member n4", False),
-        (409, "the position of db1 is not known", False),
-    ],
+    ("status", "code", "is_advised"), [(404, "no-such-route", True), (400, "unknown-field", True), (404, "", False)]
 )
-def test_a_route_or_field_that_a_member_lacks_advises_the_upgrade(status: int, message: str, is_advised: bool) -> None:
-    body = json.dumps({"message": message}).encode()
+def test_a_route_or_field_that_a_member_lacks_advises_the_upgrade(status: int, code: str, is_advised: bool) -> None:
+    body = json.dumps({"message": "refused", "code": code}).encode()
     answer = (WHOLE % len(body)).replace(b"200 OK", b"%d Refused" % status) + body
     with answering(answer) as url, AdminClient(url) as client, pytest.raises(AdminApiError) as raised:
         client.ask("GET", "/status")

@@ -3,7 +3,6 @@
 import pytest
 
 from kingbus.admin.failover.instances import _build_instance_reply
-from kingbus.health.released_texts import does_hint_erase
 from kingbus.pb.command_pb2 import ServerRecord
 from kingbus.source.choice.fitness import assess_promotion_fitness
 from kingbus.state.instances import DatabaseInstance
@@ -25,4 +24,4 @@ def test_a_hint_that_offers_a_rebuild_is_marked_as_one(is_managed: bool, rebuild
         is_by_position=False,
     )
     assert rebuild in row.hint
-    assert does_hint_erase(row.model_dump())
+    assert row.hint_erases

@@ -8,7 +8,13 @@ from kingbus.health.checks.finding import build_finding
 from kingbus.health.subjects import Subject, SubjectKind
 from tests.support.health.reports import healthy_report
 
-UNHEARD = {"is_guarded": True, "guards": [], "candidate": None, "obstacle": "not known"}
+UNHEARD = {
+    "is_guarded": True,
+    "guards": [],
+    "candidate": None,
+    "obstacle": "not known",
+    "obstacle_kind": "guards-unknown",
+}
 ROW = {"address": "b:1", "may_promote": True, "verdict": "unchecked"}
 
 

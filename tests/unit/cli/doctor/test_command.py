@@ -64,7 +64,7 @@ def mixed(facts: Facts) -> None:
 
 def reserve_full(facts: Facts) -> None:
     """As a node says it: at the receiver and among the warnings."""
-    source(status="error", error=DISK_RESERVE_FULL_TEXT)(facts)
+    source(status="error", error=DISK_RESERVE_FULL_TEXT, error_code="reserve-full")(facts)
     warns("reserve-data-size is used up: the receiver is paused")(facts)
 
 
@@ -100,11 +100,11 @@ EXPIRED = "certificate (admin): a.pem expired 2026-01-01"
         (source(status="connecting", error="refused"), 2, "", ["source-unreachable"]),
         (source(status="connecting"), 1, "", ["source-unreachable"]),
         (source(status="stopped"), 1, "source 10.0.0.9:3306", ["source-stopped"]),
-        (source(status="error", error=DENIED), 2, "", ["source-password"]),
-        (source(status="error", error=GONE), 2, "", ["source-purged"]),
+        (source(status="error", error=DENIED, error_code="source-password"), 2, "", ["source-password"]),
+        (source(status="error", error=GONE, error_code="source-purged"), 2, "", ["source-purged"]),
         (source(status="error", error="gtid_mode=OFF"), 2, "", ["source-error"]),
         (source(error="log_replica_updates=OFF"), 1, "", ["source-setting"]),
-        (source(error=NO_PRIMARY, follows="primary"), 1, "", ["source-role"]),
+        (source(error=NO_PRIMARY, error_code="source-role", follows="primary"), 1, "", ["source-role"]),
         (source(semi_sync=True), 1, "", ["semi-sync-off"]),
         (source(clock_difference_seconds=-90), 1, "", ["clock-differs"]),
         (source(clock_difference_seconds=1), 0, "", []),
@@ -178,14 +178,6 @@ def test_doctor_warns_about_short_binlog_retention_unless_an_archive_is_availabl
     assert [code for code in codes if not code.startswith("source-")] == found
 
 
-def test_sizes_in_findings_are_shown_in_readable_units(healthy: Facts) -> None:
-    """The warning has them in bytes."""
-    facts = copy.deepcopy(healthy)
-    warns(f"reserve-data-size ({2 << 30}) is less than 3 x the source's")(facts)  # an older member
-    (found,) = find_problems(facts, NOW)
-    assert found.problem.startswith("reserve-data-size (2GB) is less than 3 x the source's")
-
-
 def test_removing_a_dead_member_is_advised_only_while_a_majority_is_up(healthy: Facts) -> None:
     """It can only be started: nobody is removed without a majority."""
     for names, can_be_removed in ((["n3"], True), (["n2", "n3"], False)):
@@ -199,7 +191,11 @@ def test_removing_a_dead_member_is_advised_only_while_a_majority_is_up(healthy: 
 def test_suggested_commands_for_a_named_channel_include_the_channel_option(healthy: Facts) -> None:
     """They name it, or they would change another source."""
     facts = copy.deepcopy(healthy)
-    facts["named_sources"]["two"] = facts["source"] | {"status": "error", "error": DENIED}
+    facts["named_sources"]["two"] = facts["source"] | {
+        "status": "error",
+        "error": DENIED,
+        "error_code": "source-password",
+    }
     (found,) = find_problems(facts, NOW)
     assert str(found.subject) == "source 10.0.0.9:3306 of channel two"
     assert found.action == "kingbus source password --channel two --password-file FILE"
@@ -211,7 +207,7 @@ def test_doctor_prints_findings_as_text_and_as_json(api: RunningApi, capsys: Cap
     for each in (api.pair.n1, api.pair.n2):
         api.pair.shared.state.servers[each.node.id] = ServerConfig(started=True, address="h:3390")
     two_voters = "WARNING cluster: it has only two voters"
-    pulling(api.pair, status="error", error=DENIED)
+    pulling(api.pair, status="error", error=DENIED, error_code="source-password")
     assert run_cli_command(["doctor"]) == 2
     lines = capsys.readouterr().out.splitlines()
     assert lines[:2] == ["DEGRADED source 10.0.0.9:3306: it refuses user or password", f"  cause: {DENIED}"]

@@ -20,7 +20,6 @@ from tests.support.health.reports import (
     archive,
     away,
     dead,
-    member,
     refused,
     replica,
     source,
@@ -54,13 +53,13 @@ REFUSED = "10.0.0.9:3306: Connection refused"
 FULL = source(status="error", error=DISK_RESERVE_FULL_TEXT)
 NO_ROOM = warns("the disk is full: it has no room for another segment")
 USED_UP = warns("reserve-data-size is used up: the receiver is paused")
-AHEAD = member("n2", warnings=["its clock is 90 s ahead of that of the node asked"])
+AHEAD = warns("its clock is 90 s ahead of that of the node asked", "n2")
 
 FAULTS: dict[str, Fault] = {
     "one member is dead": dead("n3", of=3),
     "two members are dead": dead("n2", "n3", of=3),
     "the source is down": source(status="connecting", error=REFUSED),
-    "the source's password has changed": source(status="error", error=DENIED),
+    "the source's password has changed": source(status="error", error=DENIED, error_code="source-password"),
     "a replica is stopped": together(away(None), none_attached),
     "a replica receives slowly": replica(host="db4", lag_bytes=1, lag_seconds=600.0),
     "a replica is cut off soon": away(2400.0),

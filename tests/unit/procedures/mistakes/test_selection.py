@@ -92,7 +92,7 @@ def test_a_node_that_ignores_the_connection_filter_is_reported_as_too_old(lines:
     class Earlier(AdminClient):
         def ask_lines(self, _path: str, take: Any, **_: Any) -> Any:
             list(map(take, lines))
-            return {"message": "success", "is_cut": False, "warning": None}
+            return {"message": "success", "is_cut": False, "warning": None, "warnings": []}
 
     with Earlier("http://node") as client, pytest.raises(KingbusError, match="too old"):
         find_selected_transactions(

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.admin.api.codes import NO_SUCH_OPERATION, code_in
+from kingbus.admin.api.codes import NO_SUCH_OPERATION, NO_SUCH_ROUTE
 from kingbus.procedures.verify.runner import explain_unrecorded_result
 
 NO_ROUTE = "no such route: /instances/verification"
@@ -12,7 +12,7 @@ NO_ROUTE = "no such route: /instances/verification"
 @pytest.mark.parametrize(
     "error",
     [
-        AdminApiError(NO_ROUTE, status=404, code=code_in({"message": NO_ROUTE})),
+        AdminApiError(NO_ROUTE, status=404, code=NO_SUCH_ROUTE),
         AdminApiError("the leader is too old", status=503, code=NO_SUCH_OPERATION),
     ],
 )

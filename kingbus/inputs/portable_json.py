@@ -38,16 +38,6 @@ def portable(value: Any, depth: int = DEPTH_MAX) -> Any:
             return value
 
 
-def read_stored(text: str) -> Any:
-    """Parse JSON that was stored earlier, replacing values that other JSON parsers reject, such as NaN, by strings.
-    Older kingbus versions could store such values. Text that is not JSON is returned unchanged.
-    """
-    try:
-        return portable(json.loads(text))
-    except ValueError, RecursionError:
-        return text
-
-
 def fault_of_body(body: bytes) -> str:
     """Return why a JSON request body is unacceptable (too deep nesting, a lone surrogate, NaN or infinity), or an empty
     string.

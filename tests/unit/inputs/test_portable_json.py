@@ -1,8 +1,7 @@
 """Which request bodies are refused as not portable."""
 
 import pytest
-
-from kingbus.admin.api.portable_json import DEPTH_MAX, fault_of_body
+from kingbus.inputs.portable_json import DEPTH_MAX, fault_of_body
 
 
 @pytest.mark.parametrize(
