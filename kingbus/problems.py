@@ -1255,8 +1255,7 @@ class ProblemCode(StrEnum):
     )
     ARCHIVE_CLEAR = "archive-clear", ProblemKind(
         "warning", _ARCHIVE_ENCRYPTION_ALERT,
-        "the members' logs are encrypted but the binlog archive is not, or a member's version is too old to encrypt "
-        "the archive",
+        "the members' logs are encrypted but the binlog archive is not",
         "set archive.encrypt.key-file on every member, and restart one at a time",
         "make one key with `openssl rand -hex 32`, and keep a copy outside the cluster. Put it in a file with mode "
         "0600, set archive.encrypt.key-file on every member, and restart one at a time",

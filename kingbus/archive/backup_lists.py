@@ -50,8 +50,8 @@ class BackupList:
     cluster's list.
     """
     all_members_update_list: bool
-    """Whether this archived list of backups can be trusted to be up to date. It is false while the cluster has a node
-    of an older kingbus version, which would not update the list if it became the leader.
+    """Whether this archived list of backups can be trusted to be up to date. It is false in a list that was written
+    beside a node of an old release, which would not have updated the list as the leader.
     """
     table_filtered_replicas: tuple[FilteredReplica, ...] = ()
     """The replicas that receive only some tables, and so must not become the source."""

@@ -21,8 +21,6 @@ from kingbus.log import get_logger
 from kingbus.node.machine import ThreadRunner
 from kingbus.relay.channel_log import ChannelBinlogReader
 
-MIN_VERSION_FOR_BACKUP_LISTS: Final = 11
-"""The first version of the Raft log format whose cluster members copy the list of registered backups to the archive."""
 BACKUP_LIST_WRITE_WAIT_SECONDS_MAX: Final = 3.0
 """How long a request that registers or unregisters a backup waits for the updated list of backups to be written to the
 archive.
@@ -38,8 +36,7 @@ _log = get_logger("archive")
 class BackupListArchiver:
     """Copies the list of registered database backups from the Raft log to the binlog archive.
 
-    `lowest_version` returns the newest Raft log format that all nodes support. `has_former_key` is a blocking function
-    that returns whether an archive object is still encrypted with an old key.
+    `has_former_key` is a blocking function that returns whether an archive object is still encrypted with an old key.
     """
 
     def __init__(
@@ -49,14 +46,12 @@ class BackupListArchiver:
         store: Store,
         runner: ThreadRunner,
         leads: Callable[[], bool],
-        lowest_version: Callable[[], int],
         has_former_key: Callable[[str], bool] = lambda _: False,
     ) -> None:
         self._log = log
         self._store = store
         self._runner = runner
         self._leads = leads
-        self._lowest_version = lowest_version
         self._has_former_key = has_former_key
         self._lock = trio.Lock()
         self._written: BackupList | None = None
@@ -127,7 +122,7 @@ class BackupListArchiver:
         return BackupList(
             backups_by_name=state.backups,
             writer_cluster_identity=state.drawn_identity,
-            all_members_update_list=self._lowest_version() >= MIN_VERSION_FOR_BACKUP_LISTS,
+            all_members_update_list=True,
             table_filtered_replicas=tuple(state.choice.filtered) if state.choice is not None else (),
         )
 

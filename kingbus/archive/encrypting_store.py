@@ -69,10 +69,6 @@ class EncryptingStore:
     ) -> None:
         self._store = store
         self.keys = keys
-        self.obstacle: Callable[[], str] = lambda: ""
-        """A function that returns why encryption must not be switched on yet for a so far unencrypted archive, or "" if
-        it may.
-        """
         self._reads_clear = reads_clear
         self._was_never_clear = False
         self._origin = origin
@@ -143,8 +139,6 @@ class EncryptingStore:
         current = self._require_encryption_key(newest) if newest else None
         if keys is None or any(key_id == keys.key_id for _, key_id in markers):
             return current
-        if current is None and (obstacle := self.obstacle()):
-            raise ArchiveStorageError(obstacle)
         # Ignore a conflict, which only means that another node has already recorded the new encryption key in the
         # archive.
         with suppress(ArchiveObjectConflictError):

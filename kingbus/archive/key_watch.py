@@ -5,7 +5,7 @@ Every cluster member does this, not only the leader. The first member with a key
 stops a leader that lacks the key from uploading. This module must not depend on where the keys come from.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from kingbus.archive.encrypting_store import EncryptingStore
 from kingbus.archive.errors import ArchiveEncryptionKeyError
@@ -16,8 +16,8 @@ from kingbus.security.secrets import ClusterKeyring, SecretError
 class ArchiveKeyFileWatcher:
     """Reloads the archive's encryption keys from the key file, so that changes take effect without a restart.
 
-    `load` reads the key file. `too_old` returns the names of the cluster members whose kingbus version cannot encrypt.
-    Right after a start that list may be incomplete, until `knows_versions` returns True.
+    `load` reads the key file. The archive is marked only while `has_leader` returns True, so that a node which no
+    cluster has accepted leaves it alone.
     """
 
     def __init__(
@@ -26,43 +26,24 @@ class ArchiveKeyFileWatcher:
         runner: ThreadRunner,
         *,
         load: Callable[[], ClusterKeyring],
-        too_old: Callable[[], Sequence[str]],
-        knows_versions: Callable[[], bool],
+        has_leader: Callable[[], bool],
     ) -> None:
         self._store = store
         self._runner = runner
         self._load = load
-        self._too_old = too_old
-        self._knows_versions = knows_versions
+        self._has_leader = has_leader
         self._is_marked = False
         self._checked: list[str] = []
         """The ids of the encryption keys that were last verified against the archive. The keys are verified again when
         the key file has different ids.
         """
-        self._last_obstacle = self.describe_encryption_blocker()
-        """The last known reason why encrypting the archive must not begin yet, or "". It is cached for the threads that
-        write to the archive, because they must not read the cluster's state.
-        """
-        store.obstacle = lambda: self._last_obstacle
-
-    def describe_encryption_blocker(self) -> str:
-        """Return a message that names the cluster members whose kingbus version cannot encrypt archived binlog files,
-        or "" if all members can.
-        """
-        if names := ", ".join(self._too_old()):
-            return (
-                f"the version on {names} cannot encrypt the archive, and would upload binlog "
-                "files in clear text if such a member became the leader"
-            )
-        return ""
 
     async def step(self) -> None:
         """Reload the encryption key file, and check that its keys match the binlog archive.
 
         Raises ArchiveError. While the key file is unreadable, the previous keys stay in use.
         """
-        self._last_obstacle = self.describe_encryption_blocker()
-        await self._runner(self._reload_and_check_keys, self._knows_versions() and not self._last_obstacle)
+        await self._runner(self._reload_and_check_keys, self._has_leader())
 
     def _reload_and_check_keys(self, may_mark: bool) -> None:
         try:

@@ -96,8 +96,7 @@ class RestoredLogWriter:
         state.drawn_identity = self._plan.relay_identity_seed
         state.backups = self._plan.registered_backups
         state.names_used = UsedBinlogNames(self._plan.names)
-        # Store a long list of used binlog file names in the compact format. Older kingbus versions cannot read that
-        # format, but the new cluster has no other member yet.
+        # Store a long list of used binlog file names in the compact format.
         state.packs_names = state.should_compact_file_names
         state.executed = self._plan.files_to_restore[0].gtids_before.copy()
         flavor = self._plan.sources[self._plan.files_to_restore[0].row.epoch].flavor

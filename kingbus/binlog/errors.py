@@ -203,14 +203,6 @@ class InconsistentTransactionError(SourceStreamError):
     fatal = True
 
 
-class GtidSequenceOutOfOrderError(InconsistentTransactionError):
-    """The MariaDB source sent a GTID with a lower sequence number than an earlier GTID of the same domain. The relay
-    stops, because a cluster member runs an older kingbus version that would serve such a binlog wrongly.
-    """
-
-    hint = "Upgrade the members that still run an earlier version; then the relay goes on."
-
-
 class TruncatedTransactionError(InconsistentTransactionError):
     """A binlog file of the source ends in the middle of a transaction, because the source crashed while writing that
     transaction.

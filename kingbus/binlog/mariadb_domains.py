@@ -5,7 +5,7 @@ out-of-order transactions.
 from collections.abc import Sequence
 
 from kingbus.binlog.batch import GtidRange
-from kingbus.binlog.errors import GtidSequenceOutOfOrderError, InconsistentTransactionError
+from kingbus.binlog.errors import InconsistentTransactionError
 from kingbus.binlog.gtid import GtidSet, format_gtid
 from kingbus.binlog.mariadb_gtid import (
     MariadbGtidPosition,
@@ -22,10 +22,9 @@ class MariadbDomainGtidTracker:
     from the GTIDs that the relay had already stored.
     """
 
-    __slots__ = ("_ends", "_highest", "_last", "_may_fall", "_may_repeat", "_sought")
+    __slots__ = ("_ends", "_highest", "_last", "_may_repeat", "_sought")
 
     def __init__(self, resume: ResumePoint) -> None:
-        self._may_fall = resume.allows_out_of_order_sequences
         self._may_repeat = resume.may_repeat_gtids
         self._last = dict(resume.mariadb_resume_position.last)
         self._ends = last_sequence_by_server(resume.executed)
@@ -39,8 +38,7 @@ class MariadbDomainGtidTracker:
         """Record the GTIDs of the next MariaDB transactions, and return whether any is out of order.
 
         A GTID is out of order if its sequence number is not above all earlier numbers in its replication domain. Raises
-        InconsistentTransactionError, without recording anything, if the numbers of a single server do not rise, or if
-        an older cluster member could not serve such a binlog.
+        InconsistentTransactionError, without recording anything, if the numbers of a single server do not rise.
         """
         if not runs or not is_mariadb_domain_server_key(runs[0].uuid):
             return False
@@ -50,7 +48,7 @@ class MariadbDomainGtidTracker:
                 continue
             domain, server = split_domain_server_key(run.uuid)
             if run.first <= highest.get(domain, 0):
-                self._check_sequence_decrease(run, ends.get(run.uuid, 0), highest[domain], place)
+                self._check_sequence_decrease(run, ends.get(run.uuid, 0), place)
                 falls = True
             ends[run.uuid] = run.last
             last[domain] = server, run.last
@@ -78,7 +76,7 @@ class MariadbDomainGtidTracker:
             self._sought -= last.keys()
         return True
 
-    def _check_sequence_decrease(self, run: GtidRange, end: int, highest: int, place: str) -> None:
+    def _check_sequence_decrease(self, run: GtidRange, end: int, place: str) -> None:
         sent = format_gtid(run.uuid, "", run.first)
         if run.first <= end and not self._may_repeat:
             raise InconsistentTransactionError(
@@ -88,11 +86,6 @@ class MariadbDomainGtidTracker:
                     "position. Two servers share that id, gtid_seq_no was set by hand, or this "
                     "source has the transactions in another order than the one before it."
                 ),
-            )
-        if not self._may_fall:
-            raise GtidSequenceOutOfOrderError(
-                f"the source sends GTID {sent} after sequence number {highest} of the same "
-                f"domain, {place}, which not all members can serve"
             )
 
     def has_gap_before_file(self, listed: GtidSet, last: MariadbGtidPosition) -> bool:

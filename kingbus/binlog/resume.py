@@ -72,10 +72,6 @@ class ResumePoint:
     """The GTID position after which a MariaDB source is asked to send transactions. None means the highest GTID of each
     domain in `executed`.
     """
-    allows_out_of_order_sequences: bool = True
-    """Whether out-of-order MariaDB GTID sequence numbers are accepted from the source. This requires that every cluster
-    node runs a kingbus version that can serve such a binlog.
-    """
     stored_end: int | None = None
     """Where the stored file ends, if that is before `position`. The part in between is then stored as skipped."""
     until: int = 0

@@ -3,14 +3,11 @@
 from collections.abc import Awaitable, Callable
 
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
-from kingbus.admin.keys.rotation import MIN_VERSION_FOR_KEY_IDS
 from kingbus.daemon.authentication import ClusterAuthRequirementTracker
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.daemon.tls.peer_trust import PeerCertificateRule
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import MemberAttributes
-from kingbus.state.command import MIN_VERSION_FOR_ADVERTISED_ADDRESS
 
 
 class MemberAttributePublisher:
@@ -28,7 +25,6 @@ class MemberAttributePublisher:
         node: RaftDriver,
         view: ClusterView,
         keys: ClusterKeyDistributor,
-        peer_trust: PeerCertificateRule,
         encrypts: bool,
         channels: AllChannelsView,
         authentication: ClusterAuthRequirementTracker,
@@ -38,7 +34,6 @@ class MemberAttributePublisher:
         self._node = node
         self._view = view
         self._keys = keys
-        self._peer_trust = peer_trust
         self._encrypts = encrypts
         self._channels = channels
         self._authentication = authentication
@@ -57,18 +52,11 @@ class MemberAttributePublisher:
             await self._store(current)
 
     def _current_attributes(self) -> MemberAttributes:
-        """Build the attributes that this member publishes in the Raft log, leaving out fields that members with an
-        older kingbus version cannot read.
-        """
-        version = self._view.common_log_version()
+        """Build the attributes that this member publishes in the Raft log."""
         attributes = MemberAttributes(
-            peer_tls=(
-                self._encrypts
-                and self._keys.secret is not None
-                and self._peer_trust.should_announce_tls(self._fixed.member_id)
-            ),
-            key_ids=self._keys.key_ids if version >= MIN_VERSION_FOR_KEY_IDS else [],
-            advertised=self._channels.advertised_addresses() if version >= MIN_VERSION_FOR_ADVERTISED_ADDRESS else [],
+            peer_tls=(self._encrypts and self._keys.secret is not None),
+            key_ids=self._keys.key_ids,
+            advertised=self._channels.advertised_addresses(),
             authentication=self._authentication.settings_to_publish(),
         )
         attributes.MergeFrom(self._fixed)

@@ -52,19 +52,9 @@ class ClusterView:
         """Return whether a Raft snapshot is being installed. The applied state is outdated during that time."""
         return self._node.status().is_installing
 
-    def knows_member_versions(self) -> bool:
-        """Return whether every running cluster member has published its kingbus version in the Raft log. Return False
-        while there is no leader.
-        """
-        status = self._node.status()
-        up = {status.leader_id, *status.up}
-        return bool(status.leader_id) and all(map(self.has_published_attributes, up))
-
-    def members_below_version(self, version: int) -> list[str]:
-        """Return the names of the members whose kingbus supports only Raft log format versions lower than `version`."""
-        state = self._relays.state
-        known = (member for member in self._node.cluster if member.id in state.members)
-        return [each.name for each in known if state.highest_common_format_version([each.id]) < version]
+    def has_leader(self) -> bool:
+        """Return whether this member knows of a Raft leader."""
+        return bool(self._node.status().leader_id)
 
     def common_log_version(self) -> int:
         """Return the newest Raft log format version that every member supports. Features of later versions must wait

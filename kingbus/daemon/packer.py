@@ -1,7 +1,7 @@
 """Decides when to rewrite completed segment files of the Raft log in a packed format.
 `storage.packing` does the rewriting.
 
-Packing runs in the background, and starts only once every member's version can read the packed format.
+Packing runs in the background.
 """
 
 import time
@@ -13,7 +13,7 @@ from kingbus import log
 from kingbus.beat import next_aligned_wakeup_time
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.relay.pacing import compute_background_pause_seconds
-from kingbus.state.command import MIN_VERSION_FOR_PACKED_SEGMENTS, head_bytes
+from kingbus.state.command import head_bytes
 from kingbus.storage.errors import StorageError
 from kingbus.storage.log import RaftLogStore
 from kingbus.storage.packing import SegmentPacker
@@ -41,9 +41,7 @@ class PackingTask:
         self._hurried = trio.Event()
         self._is_stuck = False
         self.is_catching_up = False
-        """Whether this member is catching up with the leader. If so, it may not have applied the Raft entries that
-        announce the versions of recently added members.
-        """
+        """Whether this member is catching up with the leader."""
 
     def will_packing_free_space(self) -> bool:
         """Return whether waiting will free disk space, because a completed log file is ready to be packed and packing
@@ -75,18 +73,8 @@ class PackingTask:
                 await self._runner(self._packing.abort_packing)
 
     def _is_due(self) -> bool:
-        """Return whether a completed log file is ready to be packed, and every member's version can read the packed
-        format.
-
-        Until the last member is upgraded, this member may still be downgraded, and the old version must be able to read
-        its files.
-        """
-        view = self._view
-        return (
-            self._packing.has_segment_to_pack(view.applied())
-            and (view.knows_member_versions() or (self.is_catching_up and view.state().has_final_server_ids))
-            and view.common_log_version() >= MIN_VERSION_FOR_PACKED_SEGMENTS
-        )
+        """Return whether a completed log file is ready to be packed."""
+        return self._packing.has_segment_to_pack(self._view.applied())
 
     async def _pack_segments_in_thread(self) -> bool:
         try:

@@ -12,7 +12,6 @@ from kingbus.pb.record_pb2 import BatchRow
 from kingbus.raft.types import Entry, EntryType
 from kingbus.state.changes import CommandResult
 from kingbus.state.command import MalformedCommandError, decode_command
-from kingbus.state.records import MIN_VERSION_FOR_NAMED_CHANNELS
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.errors import StorageError
 from kingbus.storage.log import RaftLogStore
@@ -61,8 +60,8 @@ def _verify_channel_state(
                 f"the relay state that is stored in this node's database contradicts itself: {error}"
             ) from None
     if stored.index > applied:
-        if record is not None and record.version >= MIN_VERSION_FOR_NAMED_CHANNELS:
-            # This channel's state came from a snapshot that is ahead of the applied entries, so it cannot be checked.
+        if stored.channel or stored.channels:
+            # With several channels, a state from a snapshot may be ahead of the applied entries. It cannot be checked.
             return
         raise StateDatabaseMismatchError(
             f"the state database's checkpoint is at Raft log index {stored.index}, beyond its applied index {applied}"

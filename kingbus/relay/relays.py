@@ -35,7 +35,6 @@ from kingbus.state.changes import REASON_ALREADY_APPLIED
 from kingbus.state.command import MalformedCommandError, decode_command, get_command_channel, try_decode_event_batch
 from kingbus.state.fast_path_batches import AppliedEventBatch, try_apply_batch_fast
 from kingbus.state.packed_sets import PACKED_FROM_BYTES
-from kingbus.state.records import MIN_VERSION_FOR_NAMED_CHANNELS
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.state_store import StateDatabaseWrite
 
@@ -198,8 +197,7 @@ class RelayStateMachine:
             )
         relays = cls(database=database, log=log, runner=runner, state=state, files=files)
         relays._applied = at
-        if record is not None and record.version >= MIN_VERSION_FOR_NAMED_CHANNELS:
-            relays._load_channels()
+        relays._load_channels()
         relays._replay_after_checkpoint(applied)
         return relays
 
@@ -551,10 +549,8 @@ class RelayStateMachine:
         and by channel number the records of the other channels that have changed since the last save.
         """
         own = self.state.to_record()
-        if len(self.channels) > 1:
-            own.version = max(own.version, MIN_VERSION_FOR_NAMED_CHANNELS)
-            if self.state.index != self._applied:
-                own.applied = self._applied
+        if len(self.channels) > 1 and self.state.index != self._applied:
+            own.applied = self._applied
         others = {
             number: channel.state.to_record() for number, channel in self.channels.items() if number in self._unsaved
         }

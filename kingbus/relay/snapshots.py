@@ -20,7 +20,6 @@ from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.raft.errors import SnapshotTemporarilyUnavailableError
 from kingbus.raft.types import ConfState, Snapshot
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.records import MIN_VERSION_FOR_NAMED_CHANNELS
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.errors import DiskFullError
 from kingbus.storage.snapshot_files import UnreadableSnapshotError, decode_snapshot_payload, encode_snapshot_payload
@@ -81,7 +80,6 @@ class RelaySnapshots:
             raise SnapshotTemporarilyUnavailableError
         whole = self._build_channel_start_record(self._relays.state)
         for _, channel in sorted(self._relays.channels.items())[1:]:
-            whole.version = max(whole.version, MIN_VERSION_FOR_NAMED_CHANNELS)
             whole.others.append(self._build_channel_start_record(channel.state))
         before = (row.first_index - 1 for row in firsts)
         return min(before, default=self._relays.applied_index), whole.SerializeToString()

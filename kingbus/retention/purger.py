@@ -36,7 +36,6 @@ from kingbus.retention.replica_tracker import (
     ReplicaTracker,
 )
 from kingbus.state.changes import VisibleEnd
-from kingbus.state.command import MIN_VERSION_FOR_FILE_NAME_RANGES
 from kingbus.state.recoveries import iter_files_needed_by_recoveries
 from kingbus.state.retention import (
     NodeDiskUsage,
@@ -326,14 +325,10 @@ class BinlogPurger:
 
     async def _compact_file_names_into_ranges(self) -> None:
         """Make each replication channel that has had many binlog files store their names as number ranges, to save
-        space. This happens only once all nodes' versions support that format.
+        space.
         """
-        members = self._relay.state.members
         for channel in self._list_channels():
-            if channel.state.should_compact_file_names and all(
-                each in members and members[each].command_version >= MIN_VERSION_FOR_FILE_NAME_RANGES
-                for each in self._others()
-            ):
+            if channel.state.should_compact_file_names:
                 command = Command(pack_names=PackNames(channel=channel.number))
                 await propose_and_wait_until_applied(self._node, command)
                 _log.info(

@@ -50,7 +50,7 @@ class CommitSafetyRecorder:
         last INCIDENT event. Raises the same errors as `SourceChoiceStore.store_source_choice`.
         """
         session, polled_at = self._facts(), trio.current_time()
-        if session.dump_progress is None or not self._records.can_record_promotions:
+        if session.dump_progress is None or not self._records.is_source_chosen:
             return
         incident = session.dump_progress.incident
 
@@ -101,7 +101,7 @@ async def record_semi_sync_off_at_start(records: SourceChoiceStore, config: Sour
     A restart may have switched semi-sync off, and the source could die before the first regular poll notices.
     """
     is_on = info.has_semi_sync and info.semi_sync
-    if not config.semi_sync or is_on or info.read_only or not records.can_record_promotions:
+    if not config.semi_sync or is_on or info.read_only or not records.is_source_chosen:
         return
     off = SemiSyncState(word="", settings={}) if info.has_semi_sync else None
     broken = find_unacknowledged_commits_problem(info.address, off, others=0)
@@ -115,7 +115,7 @@ async def record_commit_loss_risk_after_error(records: SourceChoiceStore) -> Non
     """After replication from a running source has stopped with an error, record in the Raft log that the source may now
     confirm commits that the relay lacks, unless semi-sync blocks those commits.
     """
-    if records.can_record_promotions:
+    if records.is_source_chosen:
         await records.update_source_choice(
             lambda choice: _set_commit_safety(choice, safety.assess_commit_safety_after_error(choice))
         )

@@ -478,7 +478,6 @@ class BinlogReceiver:
         async with trio.open_nursery() as self._sessions.handoff.nursery:
             while True:
                 term = await self._node.leadership.wait_ready()
-                self.records.forget_memory_only_source_choice()
                 self._sessions.lapses = AsyncCommitTracker()
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._run_while_leader)
@@ -590,7 +589,6 @@ class BinlogReceiver:
         different source.
         """
         self._sessions.following.reset_retry_state()
-        self.records.forget_memory_only_divergences()
         while True:
             with trio.CancelScope() as self._pulling:
                 await self._run_sessions_with_retries(config)

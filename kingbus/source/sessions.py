@@ -39,7 +39,7 @@ from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.proposals import ProposingRaftNode, propose_and_wait_until_applied
 from kingbus.retention.gate import PullFacts, ReceiverGate
 from kingbus.servers.connection import SourceConnection
-from kingbus.servers.errors import MissingTransactionsError, ReplicationImpossibleError, SourceBusyError
+from kingbus.servers.errors import MissingTransactionsError, SourceBusyError
 from kingbus.servers.group import ReplicationGroup, add_group_members_to_variables, get_stored_group_variables
 from kingbus.servers.server_info import (
     AUTO_MODE,
@@ -110,13 +110,10 @@ from kingbus.state.choice import (
 from kingbus.state.command import (
     MIN_VERSION_FOR_ENCRYPTED_SESSIONS,
     MIN_VERSION_FOR_READER_STOPS,
-    downgrade_session_to_version_1,
-    version_needed,
 )
 from kingbus.state.hosting import judge_source_hosting
 from kingbus.state.places import find_next_range
 from kingbus.state.promotion import get_unfinished_promotion
-from kingbus.state.records import MIN_VERSION_FOR_RECEIVE_TIMES
 from kingbus.state.restored_position import build_restored_variable
 from kingbus.state.secure_transport import inherit_secure_transport
 from kingbus.tasks import race
@@ -484,18 +481,11 @@ class ReplicationSessionRunner:
             self._metrics.semi_sync_active.set(0)
 
     async def _defer_change_to_gtids(self, config: SourceConfig) -> None:
-        """Go on by position at first if an older node has stored mode gtid, and the relay has not changed yet."""
+        """Go on by position at first if an old release has stored mode gtid, and the relay has not changed yet."""
         if (deferred := defer_change_to_gtids(self._relay.state, config)) is config:
             return
-        command = Command(source_config=deferred)
-        if self._lowest_version() < version_needed(command):
-            raise ReplicationImpossibleError(
-                "the relay can change to GTIDs only when all members are upgraded",
-                hint="until the upgrade is complete, return to position mode: kingbus source stop, "
-                "kingbus source set --mode position, then kingbus source start",
-            )
         if config == self._relay.state.source_config:
-            await propose_and_wait_until_applied(self._node, command)
+            await propose_and_wait_until_applied(self._node, Command(source_config=deferred))
         await _wait_for_restart_with_new_config()
 
     def _close_or_hand_off_connection(self, connection: SourceConnection) -> None:
@@ -599,14 +589,6 @@ class ReplicationSessionRunner:
         """Write a Raft log entry that announces a new replication connection to the source, and return the connection's
         session number once this node has applied the entry.
         """
-        needed = version_needed(Command(receiver_session=ReceiverSession(flavor=MARIADB)))
-        if not config.flavor and info.flavor == MARIADB and self._lowest_version() < needed:
-            # The source turned out to be MariaDB, but some node runs a kingbus version without MariaDB support. If the
-            # flavor was configured explicitly, this was already checked when the configuration was stored.
-            raise SourceBusyError(
-                f"not every member is known to support a {info.flavor} source",
-                hint="start every member, and upgrade those of an earlier version",
-            )
         known = self._relay.state.source
         plan = plan_replication_session(self._relay.state, config, info, new_epoch=self.retry.starts_new_binlog_series)
         kept = settings_for_next_connection(known)
@@ -646,8 +628,6 @@ class ReplicationSessionRunner:
             mode=config.mode or GTID_MODE,
             gtid_mode=info.gtid_mode.upper(),
         )
-        if self._lowest_version() < version_needed(Command(receiver_session=proposed)):
-            downgrade_session_to_version_1(proposed)
         proposed.is_encrypted = is_encrypted and self._lowest_version() >= MIN_VERSION_FOR_ENCRYPTED_SESSIONS
         session = await propose_and_wait_until_applied(self._node, Command(receiver_session=proposed))
         state = self._relay.state
@@ -657,7 +637,6 @@ class ReplicationSessionRunner:
             )
         self._inquiry.encrypted_term = proposed.term if is_encrypted else None
         self.retry.starts_new_binlog_series = False
-        self._records.mark_source_choice_used()
         return session
 
     async def _request_and_read_dump(
@@ -691,7 +670,6 @@ class ReplicationSessionRunner:
         stream = TimestampedIngestStream(
             point,
             clock=self._clock,
-            is_understood=lambda: self._lowest_version() >= MIN_VERSION_FOR_RECEIVE_TIMES,
             clock_difference=self._facts.clock_difference,
             first_rotate_has_crc=info.checksum != "NONE",
             batch_bytes=self._batch_bytes,
@@ -741,7 +719,6 @@ class ReplicationSessionRunner:
             batch_interval=self._batch_interval,
             going_on=self._report_progress,
             counts=self._metrics,
-            lowest_version=self._lowest_version,
         )
         self._record_semi_sync_state(is_on=info.semi_sync)
         acknowledger = self._pump.acknowledger
@@ -756,7 +733,6 @@ class ReplicationSessionRunner:
             relay=self._relay,
             session=session,
             info=info,
-            lowest_version=self._lowest_version,
             changed=self._record_source_settings,
             pulsed=partial(self._process_semi_sync_poll, config, info, keeper),
             asked=lambda: 0 if acknowledger is None else acknowledger.ack_request_count,

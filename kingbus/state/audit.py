@@ -10,8 +10,6 @@ from kingbus.state.last_lines import LogSizeLimits, append_lines_dropping_oldest
 if TYPE_CHECKING:
     from kingbus.state.contents import RelayStateData
 
-MIN_VERSION_FOR_AUDIT_LOG: Final = 6
-"""The lowest format version of Raft log commands and saved relay states that can contain lines of the audit log."""
 LINES_MAX: Final = 1000
 AUDIT_LINE_BYTES_MAX: Final = 8 << 10
 BYTES_MAX: Final = 256 << 10

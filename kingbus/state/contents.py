@@ -38,7 +38,7 @@ from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state.backups import RegisteredBackup
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.choice import decode_optional_gtid_set
-from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX, MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS
+from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX, COMMAND_FORMAT_VERSION_MIN
 from kingbus.state.copies import Copy
 from kingbus.state.divergence import DivergedSources
 from kingbus.state.packed_sets import CompressedGtidSets
@@ -53,9 +53,8 @@ saved to disk for every new binlog file and every change of users. Above it, the
 often, because each save writes all those items.
 """
 UNCOMPACTED_FILE_NAMES_MAX: Final = 1000
-"""The number of binlog file names up to which the saved state lists each name, a format that older kingbus versions can
-read. Beyond this number, names are saved as ranges (binlog.000001 to binlog.001500), once all nodes support that
-format.
+"""The number of binlog file names up to which the saved state lists each name. Beyond this number, names are saved as
+ranges (binlog.000001 to binlog.001500).
 """
 
 
@@ -421,10 +420,12 @@ class RelayStateData:
         """Return the highest format version of Raft log commands that all of these cluster members say they support.
 
         A member that has not announced its version has only just started, and is ignored. If that member is too old, it
-        stops with an error at the first command that it does not know.
+        stops with an error at the first command that it does not know. A version below `COMMAND_FORMAT_VERSION_MIN`
+        counts as that minimum: such a member is refused at the handshake, so it takes part again only once upgraded.
         """
         versions = [self.members[each].command_version for each in members if each in self.members]
-        return min((each for each in versions if each), default=COMMAND_FORMAT_VERSION_MAX)
+        lowest = min((each for each in versions if each), default=COMMAND_FORMAT_VERSION_MAX)
+        return max(lowest, COMMAND_FORMAT_VERSION_MIN)
 
     def get_replication_resume_position(self) -> ResumePoint:
         """Return the binlog position or GTID set from which the relay must resume after reconnecting to the source.
@@ -457,10 +458,6 @@ class RelayStateData:
             gtid_mode=gtid_mode,
             source_may_skip_transactions=not by_position,
             mariadb_position=self.mariadb_resume_position,
-            # Allow MariaDB sequence numbers to go backwards only if all nodes support that. A stored `SourceChoice`
-            # needs the same format version, so its presence proves that no older node is left in the cluster.
-            allows_out_of_order_sequences=self.choice is not None
-            or self.highest_common_format_version(self.members) >= MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS,
             follows_place=not gtid_mode and bool(self.place.epoch),
             may_repeat_gtids=self.may_source_repeat_gtids,
             creation_time_by_stored_file=SourceFileCreationTimes(self.names_used, self.epoch, created),

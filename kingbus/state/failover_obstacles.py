@@ -17,7 +17,7 @@ class FailoverObstacleKind(StrEnum):
     GUARDS_UNKNOWN = "guards-unknown"
     PAUSED = "paused"
     UNSUPPORTED = "unsupported"
-    """There is no source that a guard could replace, or a member's version is too old."""
+    """There is no source that a guard could replace."""
     RECEIVER_STOPPED = "receiver-stopped"
     NO_CONTACT = "no-contact"
     """The nodes could not tell whether the source is dead."""

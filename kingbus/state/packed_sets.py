@@ -40,7 +40,7 @@ class CompressedGtidSets:
         """
         if row.ordinal in self._sets:
             return row
-        self._digests[row.ordinal] = sha256(serialize_file_row(row)).digest()
+        self._digests[row.ordinal] = sha256(_serialize_file_row(row)).digest()
         before, announced = row.previous_gtids, row.start.previous_gtids
         if max(len(before), len(announced)) < PACKED_FROM_BYTES:
             return row
@@ -81,7 +81,7 @@ class CompressedGtidSets:
         """Return the SHA-256 hash of a closed binlog file's metadata, including its GTID sets. The hash is cached."""
         known = self._digests.get(row.ordinal)
         if known is None:
-            known = self._digests[row.ordinal] = sha256(serialize_file_row(self.restore_row_gtid_sets(row))).digest()
+            known = self._digests[row.ordinal] = sha256(_serialize_file_row(self.restore_row_gtid_sets(row))).digest()
         return known
 
     def drop_gtid_sets_of_file(self, ordinal: int) -> None:
@@ -92,7 +92,7 @@ class CompressedGtidSets:
         self._digests.pop(ordinal, None)
 
 
-def serialize_file_row(row: FileRow) -> bytes:
+def _serialize_file_row(row: FileRow) -> bytes:
     """Serialize a binlog file's metadata deterministically, so that every node computes the same hash of
     the metadata.
     """

@@ -11,7 +11,7 @@ from kingbus.pb.command_pb2 import Purge
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state.changes import CommandResult
 from kingbus.state.contents import RelayStateData, copy_protobuf_message, may_repeat_received_transactions
-from kingbus.state.records import MIN_VERSION_FOR_NAMED_CHANNELS, build_state_record
+from kingbus.state.records import build_state_record
 
 # The maximum size of the FORMAT_DESCRIPTION binlog event that a purge command may carry. The limit is generous, because
 # a real event has only a few hundred bytes.
@@ -81,7 +81,6 @@ def _build_state_after_partial_purge(state: RelayStateData, description: bytes) 
     FORMAT_DESCRIPTION event.
     """
     record = build_state_record(state)
-    record.version = max(record.version, MIN_VERSION_FOR_NAMED_CHANNELS)
     record.ClearField("mark")
     record.ClearField("list_changes")
     row = record.file

@@ -12,53 +12,24 @@ from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
-from kingbus.pb.command_pb2 import AuditLine, BackupNote, Channel, Command, JournalLine, ReceiverSession
+from kingbus.pb.command_pb2 import AuditLine, BackupNote, Channel, Command, JournalLine, ReceiverSession, UserChanges
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state.accounts import get_user_account_key
-from kingbus.state.audit import MIN_VERSION_FOR_AUDIT_LOG
 from kingbus.state.backups import RegisteredBackup
 from kingbus.state.changes import VisibleEnd
 from kingbus.state.command import (
-    MIN_VERSION_FOR_CLUSTER_IDENTITY,
-    MIN_VERSION_FOR_FILE_NAME_RANGES,
-    MIN_VERSION_FOR_FILE_NOTES,
-    MIN_VERSION_FOR_FILES_BEFORE_GAP,
-    MIN_VERSION_FOR_FIRST_ADMIN,
-    MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS,
-    MIN_VERSION_FOR_SOURCE_RECORD,
-    MIN_VERSION_FOR_WAIVED_GTIDS,
-    min_format_version_for_journal,
-    min_format_version_for_user,
-    min_version_for_source_choice,
+    COMMAND_FORMAT_VERSION_MIN,
     version_needed,
 )
 from kingbus.state.contents import RelayStateData, copy_protobuf_message
 from kingbus.state.divergence import DivergedSources
-from kingbus.state.packed_sets import serialize_file_row
 from kingbus.state.start_lists import ConfigUndoLog, strip_configuration_lists
 from kingbus.state.used_names import BinlogNameRange, UsedBinlogNames
 
 STATE_FORMAT_VERSION_MAX: Final = 21
-"""The highest format version of a saved relay state that this program can read. Each state is saved with the lowest
-version that can express its content, so that older programs can read the state whenever possible.
-"""
-MIN_VERSION_FOR_NAMED_CHANNELS: Final = 3
-"""The lowest format version of a saved relay state that can describe named replication channels, or a binlog file whose
-beginning is purged or about to be purged.
-"""
-MIN_VERSION_FOR_BACKUPS: Final = 5
-"""The lowest format version of a saved relay state that can list registered database backups."""
-MIN_VERSION_FOR_JOIN_TOKENS: Final = 6
-"""The lowest format version of a saved relay state that can hold the tokens with which new nodes join the cluster."""
-MIN_VERSION_FOR_REMOVED_CHANNELS: Final = 8
-"""The lowest format version of a saved relay state that can record removed replication channels."""
-MIN_VERSION_FOR_RECEIVE_TIMES: Final = 4
-"""The lowest format version of a saved relay state that can record when each binlog file was received."""
-MIN_VERSION_FOR_PER_FILE_HASHES: Final = 4
-"""Nodes compare their relay states by a hash. Once all nodes support this format version, that hash is built from one
-cached hash for each closed binlog file. Until then all nodes hash the metadata of every file each time, as older
-versions do, so that the results match.
+"""The highest format version of a saved relay state that this program can read. A state is saved with it only if
+its content needs that, so that the last release can read the state whenever possible.
 """
 
 
@@ -74,12 +45,7 @@ def build_state_record(state: RelayStateData) -> StateRecord:
     """Convert the relay state to the protobuf message in which the state is saved. Closed binlog files are left out,
     because their metadata is stored in separate RocksDB rows.
     """
-    is_cut = state.mark is not None or (bool(state.files) and state.files[0].cut_position > 0)
     record = _build_abridged_state_record(state)
-    if is_cut:
-        record.version = max(record.version, MIN_VERSION_FOR_NAMED_CHANNELS)
-    if state.files and state.files[-1].last_received:
-        record.version = max(record.version, MIN_VERSION_FOR_RECEIVE_TIMES)
     record.executed = state.executed.encode()
     record.purged = state.purged.encode()
     record.visible_index = state.visible.index
@@ -105,7 +71,6 @@ def _add_file_names_to_record(record: StateRecord, state: RelayStateData, *, bef
     """
     runs = state.names_used.list_name_ranges_before(before)
     if state.packs_names:
-        record.version = max(record.version, MIN_VERSION_FOR_FILE_NAME_RANGES)
         for run in runs:
             record.name_runs.add(first=run.first, length=run.length, epoch=run.epoch)
         return
@@ -182,63 +147,24 @@ def _build_source_session_record(state: RelayStateData) -> ReceiverSession | Non
 
 
 def _min_format_version_for_state(state: RelayStateData) -> int:
-    """Return the lowest format version in which the relay state can be saved. Binlog files and a prepared partial purge
-    are not considered; `build_state_record` raises the version for those.
-    """
+    """Return the lowest format version in which the relay state can be saved."""
     commands = [
-        Command(source_config=state.source_config),
         Command(receiver_session=state.source),
-        Command(server_certificate=state.server_certificate),
-        Command(site_revision=state.site_revision),
-        Command(peer_tls=state.peer_tls),
         Command(cluster_key=state.cluster_key),
-        *(Command(member_attributes=each) for each in state.members.values()),
+        Command(source_choice=state.choice),
+        Command(user_changes=UserChanges(users=state.users.values())),
     ]
-    needed = [version_needed(each) for each in commands]
-    needed += map(min_format_version_for_user, state.users.values())
-    if state.differing:
-        needed.append(4)
-    if state.choice is not None:
-        needed.append(min_version_for_source_choice(state.choice))
-    if state.waived_gtids:
-        needed.append(MIN_VERSION_FOR_WAIVED_GTIDS)
-    if state.restored_given_up:
-        needed.append(MIN_VERSION_FOR_SOURCE_RECORD)
-    if state.packs_names:
-        needed.append(MIN_VERSION_FOR_FILE_NAME_RANGES)
-    if state.fallen:
-        needed.append(MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS)
-    if state.file_notes:
-        needed.append(MIN_VERSION_FOR_FILE_NOTES)
-    if state.had_first_admin:
-        needed.append(MIN_VERSION_FOR_FIRST_ADMIN)
-    if state.drawn_identity:
-        needed.append(MIN_VERSION_FOR_CLUSTER_IDENTITY)
-    if state.backups:
-        needed.append(MIN_VERSION_FOR_BACKUPS)
-    if state.join_tokens:
-        needed.append(MIN_VERSION_FOR_JOIN_TOKENS)
-    if state.channel or state.channels:
-        needed.append(MIN_VERSION_FOR_NAMED_CHANNELS)
-    if state.removed_channels is not None:
-        needed.append(MIN_VERSION_FOR_REMOVED_CHANNELS)
-    if state.accepted_gap:
-        needed.append(MIN_VERSION_FOR_FILES_BEFORE_GAP if state.gap_keeps_files else 2)
-    return max(needed)
+    return max(map(version_needed, commands))
 
 
 def add_audit_and_journal_lines(
     record: StateRecord, audit: Iterable[AuditLine], journal: Iterable[JournalLine]
 ) -> StateRecord:
     """Add the lines of the audit log and of the cluster's event journal to `record`, a replicated state that is about
-    to be saved. Raise the record's format version if the lines require that, and return the record.
+    to be saved, and return the record.
     """
     record.audit.extend(audit)
     record.journal.extend(journal)
-    if record.audit:
-        record.version = max(record.version, MIN_VERSION_FOR_AUDIT_LOG)
-    if record.journal:
-        record.version = max(record.version, min_format_version_for_journal(record.journal))
     return record
 
 
@@ -273,19 +199,19 @@ def rebuild_state_at_oldest_file(state: RelayStateData, start: StateRecord) -> S
         # state may never have had the key of that time.
         whole.cluster_key.CopyFrom(state.cluster_key)
     drop_removed_channels(whole, state)
-    if first.cut_position:
-        # The beginning of the oldest binlog file was purged. The state that such a partial purge saves is already
-        # complete, so nothing needs to be added.
-        return whole
-    state.list_changes.restore_configuration_lists(
-        whole,
-        users=state.users,
-        servers=state.servers,
-        members=state.members,
-        backups={note.name: note for note in _encode_backup_records(state)},
-    )
-    whole.executed = whole.purged = first.previous_gtids
-    _add_file_names_to_record(whole, state, before=first.ordinal)
+    # If the beginning of the oldest binlog file was purged, the state that this purge saved is already complete.
+    if not first.cut_position:
+        state.list_changes.restore_configuration_lists(
+            whole,
+            users=state.users,
+            servers=state.servers,
+            members=state.members,
+            backups={note.name: note for note in _encode_backup_records(state)},
+        )
+        whole.executed = whole.purged = first.previous_gtids
+        _add_file_names_to_record(whole, state, before=first.ordinal)
+    # An old release may have saved `start`, in a format that cannot express what was added here.
+    whole.version = max(whole.version, COMMAND_FORMAT_VERSION_MIN)
     return whole
 
 
@@ -300,12 +226,6 @@ def drop_removed_channels(start: StateRecord, state: RelayStateData) -> None:
         start.removed_channels.last_number = len(start.channels)
     del start.channels[:]
     start.channels.extend(left)
-    # Raise the format version of the saved state. If the state's lists of users, servers, members and backups were
-    # stripped to save space, the real version is kept in `whole_version`.
-    if start.whole_version:
-        start.whole_version = max(start.whole_version, MIN_VERSION_FOR_REMOVED_CHANNELS)
-    else:
-        start.version = max(start.version, MIN_VERSION_FOR_REMOVED_CHANNELS)
 
 
 def load_state_from_record(state: RelayStateData, record: StateRecord, files: Iterable[FileRow]) -> None:
@@ -407,12 +327,6 @@ def hash_relay_state(state: RelayStateData) -> str:
     # have different entries in that log.
     record.ClearField("list_changes")
     whole = sha256(record.SerializeToString(deterministic=True))
-    versions = [each.command_version for each in state.members.values()]
-    is_by_file = min(versions, default=0) >= MIN_VERSION_FOR_PER_FILE_HASHES
     for row in state.files[:-1]:
-        whole.update(
-            state.packed_sets.get_file_row_hash(row)
-            if is_by_file
-            else serialize_file_row(state.get_file_row_with_gtid_sets(row))
-        )
+        whole.update(state.packed_sets.get_file_row_hash(row))
     return whole.hexdigest()

@@ -33,7 +33,6 @@ from kingbus.state.audit import append_audit_lines
 from kingbus.state.backup_notes import apply_backup_registration
 from kingbus.state.batches import apply_event_batch, apply_skipped_binlog_range
 from kingbus.state.changes import REASON_ALREADY_APPLIED, CommandResult
-from kingbus.state.command import MIN_VERSION_FOR_FILES_BEFORE_GAP
 from kingbus.state.configuration import (
     apply_channel_creation,
     apply_channel_removal,
@@ -166,10 +165,7 @@ class RelayState(RelayStateData):
         """Convert this replicated state to a protobuf message that can be saved to disk. The metadata of closed binlog
         files is left out, because it is stored separately in RocksDB.
         """
-        record = build_state_record(self)
-        if any(row.missing_before for row in self.files):
-            record.version = max(record.version, MIN_VERSION_FOR_FILES_BEFORE_GAP)
-        return add_audit_and_journal_lines(record, self.audit, self.journal)
+        return add_audit_and_journal_lines(build_state_record(self), self.audit, self.journal)
 
     @classmethod
     def from_record(cls, record: StateRecord, files: Iterable[FileRow] = ()) -> RelayState:

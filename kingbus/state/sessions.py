@@ -138,8 +138,8 @@ def apply_receiver_session(state: RelayStateData, changes: CommandResult, sessio
         state.choice.is_new = False
     if session.mode:
         # Drop the relay's initial GTID set from the stored connection record, because the set has been applied and may
-        # be large. A record without a `mode` means that the cluster still has older nodes, which keep the set; this
-        # node must then keep the set too, to reach the same state.
+        # be large. A record without a `mode` is of format version 1, whose nodes kept the set; this node must keep it
+        # too, so that a stored log gives the same state.
         state.source.ClearField("start_set")
     if session.source_uuid not in state.source_uuids:
         state.source_uuids.append(session.source_uuid)

@@ -6,16 +6,11 @@ changes on the current lists gives the earlier lists. Points in time are given a
 """
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from kingbus.pb.command_pb2 import BackupNote, MemberAttributes, ServerConfig, User
 from kingbus.pb.record_pb2 import ListChange, RelayState
 from kingbus.state.accounts import get_user_account_key
-
-MIN_VERSION_FOR_STRIPPED_STATE: Final = 4
-"""The format version of a relay state that is saved without its users, listeners, members and backups, to save space.
-An older program cannot put these lists back, and therefore refuses this version.
-"""
 
 _ConfigItemKey: TypeAlias = str | int | tuple[str, str]
 ConfigListItem: TypeAlias = User | ServerConfig | MemberAttributes | BackupNote
@@ -24,12 +19,12 @@ ConfigListItem: TypeAlias = User | ServerConfig | MemberAttributes | BackupNote
 def strip_configuration_lists(start: RelayState) -> None:
     """Remove the lists of users, listeners, members and backups from a relay state that is about to be saved.
 
-    A state is saved for the start of every binlog file, so each must be small. The state's original format version is
-    kept in `whole_version`.
+    A state is saved for the start of every binlog file, so each must be small. The state's format version is
+    copied to `whole_version`, which marks the state as stripped.
     """
     if not (start.users or start.servers or start.members or start.backups):
         return
-    start.whole_version, start.version = start.version, MIN_VERSION_FOR_STRIPPED_STATE
+    start.whole_version = start.version
     start.ClearField("users")
     start.ClearField("servers")
     start.ClearField("members")

@@ -70,9 +70,9 @@ class LeaderSourceStatusReporter:
             status = replace(status, problems=problems)
         with_sets = asked.get("gtids") is not False
         found = views.describe_receiver_status(state, status, self.identity, with_sets=with_sets)
-        found.keeps_instances = self.receiver.records.can_record_instances
+        found.keeps_instances = self.receiver.records.is_source_chosen
         found.differing = sorted(self.receiver.records.differing())
-        found.keeps_promotions = self.receiver.records.can_record_promotions
+        found.keeps_promotions = self.receiver.records.is_source_chosen
         found.hung_source = self.receiver.get_session_state().hung_source
         found.known_loss = self.commit_loss_reason()
         if found.mysql_addr:
@@ -122,7 +122,7 @@ class LeaderSourceStatusReporter:
     def doubt_promised_commits(self) -> str:
         """Do as `doubt_commits`, but do not hold it against a relay that it has no semi-sync."""
         config = self.relay.state.source_config
-        is_promised = config is not None and config.semi_sync and self.receiver.records.can_record_promotions
+        is_promised = config is not None and config.semi_sync and self.receiver.records.is_source_chosen
         return self.doubt_commits() if is_promised else self.commit_loss_reason()
 
     def commit_loss_reason(self) -> str:

@@ -49,7 +49,6 @@ from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.users.capture import reject_relay_account_as_queries_as
 from kingbus.admin.users.login_watch import SourceLoginWatch
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.errors import KingbusError
 from kingbus.health.member_warnings import warn_if_reserve_size_too_small
 from kingbus.health.source_effects import semi_sync_off_command
@@ -596,24 +595,6 @@ class SourceOperations:
             async with self.stored.lock:
                 if self.has_never_stored_source:
                     await self.stored.propose(Command(source_config=self.apply_trial_restore_limits(SourceConfig())))
-
-    async def store_mariadb_flavor(self) -> None:
-        """Write `mariadb` into the saved source settings once the source is detected to be MariaDB.
-        A leader of an older kingbus version would otherwise treat the source as MySQL.
-        """
-        if self._needs_mariadb_flavor_stored():
-            async with self.stored.lock:
-                if self._needs_mariadb_flavor_stored():
-                    config = self.stored.config()
-                    config.flavor, config.channel = MARIADB, self._channel
-                    await self.stored.propose(Command(source_config=config))
-                    _log.info("flavor stored", flavor=MARIADB)
-
-    def _needs_mariadb_flavor_stored(self) -> bool:
-        state = self._channel_log.state
-        stored = state.source_config
-        is_open = stored is not None and bool(stored.addresses) and not stored.flavor
-        return is_open and state.flavor == MARIADB
 
     def apply_trial_restore_limits(self, config: SourceConfig) -> SourceConfig:
         """Return a copy of the source settings for saving. If this cluster is only a test restore from the binlog

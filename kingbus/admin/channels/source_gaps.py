@@ -36,7 +36,6 @@ from kingbus.source.choice.history import (
 from kingbus.source.choice.inputs import SourceDecisionContext
 from kingbus.source.choice.inquiry import ServerExamination, SourceLoginParameters
 from kingbus.source.choice.proof import fingerprint_lost_transactions
-from kingbus.source.choice.records import SourceChoiceStore
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.choice import (
     copy_with_next_revision,
@@ -45,7 +44,7 @@ from kingbus.state.choice import (
     get_gtids_skipped_by_recovery,
     record_gtids_skipped_in_restore,
 )
-from kingbus.state.command import MIN_VERSION_FOR_FILES_BEFORE_GAP, MIN_VERSION_FOR_GAPS_IN_SHARED_DOMAINS
+from kingbus.state.command import MIN_VERSION_FOR_GAPS_IN_SHARED_DOMAINS
 
 _log = get_logger("admin")
 
@@ -85,19 +84,11 @@ class GtidGapResolver:
         if stored.started and self._receiver.status().status != "running":
             await self._propose(Command(source_config=stored))
 
-    def _require_source_records(self) -> SourceChoiceStore:
-        if not self._receiver.records.can_record_source_choice:
-            raise UnavailableError(
-                "this operation needs a later version of kingbus than at least one cluster node runs",
-                hint="upgrade every member first",
-            )
-        return self._receiver.records
-
     async def record_skipped_transactions(self, stored: SourceConfig, server_uuid: str, gtids: GtidSet) -> None:
         """Record which transactions a point-in-time recovery skips on a server. If that server later becomes the
         source, the relay continues without these transactions.
         """
-        records = self._require_source_records()
+        records = self._receiver.records
         if unknown := gtids.subtract(self._relay.state.executed):
             raise ConflictError(
                 f"the GTID set {unknown} is not in the log of the relay, so a recovery cannot have skipped it"
@@ -116,7 +107,7 @@ class GtidGapResolver:
         """Carry out `kingbus source give-up`: allow a failover to a server that lacks exactly the transactions `gtids`,
         although the relay has them. Replicas that have already applied these transactions keep them.
         """
-        records = self._require_source_records()
+        records = self._receiver.records
         choice = records.choice(stored)
         done = decode_optional_gtid_set(choice.given_up).union(decode_optional_gtid_set(choice.giving_up))
         if gtids and done.union(decode_optional_gtid_set(choice.accepted)).contains(gtids):
@@ -293,7 +284,6 @@ class GtidGapResolver:
                 hint="repeat `kingbus source accept-gap` with exactly the missing GTID set, "
                 "or replicate from a server that still has these transactions",
             )
-        keeps = self._receiver.records.lowest_version() >= MIN_VERSION_FOR_FILES_BEFORE_GAP
         passed = GtidSet()
         if errant_at is not None:
             missing, passed = create_server_gtid_comparer(info).plan_gap_for_errant(missing, state.executed)
@@ -305,7 +295,7 @@ class GtidGapResolver:
             )
         with self._receiver.suspend_replication():
             # The gap comes first, because any leader would go on past transactions that are merely accepted.
-            await self._propose(Command(accept_gap=AcceptGap(gtids=missing.encode(), keeps_files=keeps)))
+            await self._propose(Command(accept_gap=AcceptGap(gtids=missing.encode(), keeps_files=True)))
             if passed:
                 await self._receiver.records.update_source_choice(partial(_add_accepted, passed))
         _log.warning("a gap was accepted", gtids=str(missing), source=info.address)

@@ -25,7 +25,6 @@ from kingbus.state.ahead_readers import (
     record_ahead_reader,
     select_arrived_gtids,
 )
-from kingbus.state.command import MIN_VERSION_FOR_AHEAD_READERS
 from kingbus.state.suspects import MAYBE_LOST_TRANSACTIONS_REASON, mark_server_suspect
 
 AHEAD_READER_PATH: Final = "/internal/source/ahead"
@@ -48,9 +47,9 @@ class AheadReaderOperations:
 
     @ForwardedLeaderOperation("PUT", AHEAD_READER_PATH)
     async def record(self, request: schema.RecordAheadReader) -> str:
-        """Record a refusal, unless a member is too old for that."""
+        """Record a refusal, unless no source is chosen yet."""
         choice, refusal = self._relay.state.choice, AheadReader.FromString(bytes.fromhex(request.record))
-        if choice is not None and choice.address and self._records.lowest_version() >= MIN_VERSION_FOR_AHEAD_READERS:
+        if choice is not None and choice.address:
             await self._records.update_source_choice(partial(record_ahead_reader, refusal=refusal))
         return ""
 

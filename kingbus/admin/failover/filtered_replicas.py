@@ -6,11 +6,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from kingbus.admin.api.errors import ConflictError
-from kingbus.inputs.table_patterns import has_wildcards_or_exclusions
 from kingbus.log import get_logger
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.source.choice.records import ConcurrentSourceChoiceUpdateError, SourceChoiceStore
-from kingbus.state.command import MIN_VERSION_FOR_TABLE_WILDCARDS
 from kingbus.state.filtered_replicas import (
     TABLE_FILTERED_REPLICAS_MAX,
     get_table_filter_user,
@@ -43,12 +41,6 @@ async def add_filtered_replica(
     choice = records.choice(config)
     if get_table_filter_user(choice, key) and not tables:
         return
-    is_too_new = has_wildcards_or_exclusions(tables) and records.lowest_version() < MIN_VERSION_FOR_TABLE_WILDCARDS
-    if is_too_new or not records.can_record_source_choice:
-        raise ConflictError(
-            "a member's version is too old to record a replica that reads only some tables",
-            hint="upgrade every member first",
-        )
     others = [each for each in choice.filtered if each.server_uuid != key]
     size = sum(each.ByteSize() for each in others) + len(since) + sum(map(len, tables))
     if len(others) >= TABLE_FILTERED_REPLICAS_MAX or (others and tables and size > _FILTERED_LIST_BYTES_MAX):

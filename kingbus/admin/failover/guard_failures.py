@@ -72,14 +72,13 @@ class GuardFailureOperations:
             drop_failures(choice, lambda each: each.task != Task.REPLICATE)
             choice.hook_guards[:] = [each for each in choice.hook_guards if each in self._list_guards()]
 
-        return await self._update(change) if self._records.can_record_failures else ""
+        return await self._update(change) if self._records.is_source_chosen else ""
 
     async def _update(self, change: Callable[[SourceChoice], None]) -> str:
-        if not self._records.can_record_failures:
+        if not self._records.is_source_chosen:
             raise UnavailableError(
-                "cannot record a guard's work: the relay has not pulled from a source yet, or a node's kingbus version "
-                "is too old",
-                hint="kingbus cluster upgrade-check",
+                "cannot record a guard's work: the relay has not pulled from a source yet",
+                hint="kingbus source status",
             )
         await self._records.update_source_choice(change)
         return ""

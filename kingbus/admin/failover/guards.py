@@ -151,12 +151,12 @@ class GuardOperations:
             semi_sync=self._reach.is_semi_sync_configured and self._reach.is_replication_enabled,
             lost_commits=reach.lacks if reach.lacks == SOURCE_LACKS_TRANSACTIONS_REASON else "",
             hung_source=choice.address if self._reach.has_hung_disk() else "",
-            keeps_instances=self._records.can_record_instances,
+            keeps_instances=self._records.is_source_chosen,
             maintenance_until=schema.time_text(choice.maintenance_until) if is_paused else None,
             primary_evidence=primary_evidence(choice, self._relay.state.last_complete_gtid),
             seconds_since_outage=self._outages.seconds_since_last_outage(),
             is_checked_since_outage=self._reach.is_checked_since_outage(),
-            keeps_failures=self._records.can_record_failures,
+            keeps_failures=self._records.is_source_chosen,
             failures=failures,
             hook_guards=list(choice.hook_guards),
             leaving_listeners=self.departures.list_leaving(),
@@ -323,11 +323,8 @@ class GuardOperations:
             return NO_GTIDS_OBSTACLE
         elif list_stored_group_members(config, state.source):
             text = "the source's replication group chooses its own primary"
-        elif choice is None or not self._records.can_record_promotions:
-            text = (
-                "the relay has not replicated from a source yet, or a node's kingbus version is "
-                "too old for automatic failover"
-            )
+        elif choice is None:
+            text = "the relay has not replicated from a source yet"
         elif is_maintenance_in_effect(choice, self._clock()):
             return PAUSE_OBSTACLE
         else:

@@ -452,7 +452,7 @@ class DatabaseServerMonitor:
                 )
         changed = {address: found for address, found in self._stopped.items() if found != stored.get(address)}
         is_free = not (self._storing_stops.locked() or get_unfinished_promotion(choice))
-        if changed and is_free and records.can_record_failures:
+        if changed and is_free and records.is_source_chosen:
             nursery.start_soon(self._store_stops, changed)
 
     async def _store_stops(self, changed: Mapping[str, GuardFailure | None]) -> None:

@@ -31,11 +31,9 @@ from kingbus.source.choice.fitness import PromotionAssessment, PromotionObstacle
 from kingbus.source.choice.records import ConcurrentSourceChoiceUpdateError, SourceChoiceStore
 from kingbus.state import instances, suspects
 from kingbus.state.approvals import format_approve_address_command, update_approved_addresses
-from kingbus.state.command import MIN_VERSION_FOR_FAILOVER_PRIORITY
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.hosting import judge_source_hosting
 from kingbus.state.instances import (
-    PROMOTION_PRIORITY_DEFAULT,
     ROLE_REPLICA,
     ROLE_SEEDING,
     ROLE_SOURCE,
@@ -125,19 +123,6 @@ class DatabaseServerOperations:
     )
     async def edit(self, request: schema.EditInstance) -> str:
         changes = request.model_dump(exclude_none=True, exclude={"channel", "if_role", "inherits"})
-        if self._records.lowest_version() < MIN_VERSION_FOR_FAILOVER_PRIORITY:
-            # Some node runs a kingbus version that cannot store `awaits_opening`, so drop that field. Until all nodes
-            # are upgraded, an operator instead of a guard must make a promoted source writable.
-            changes.pop("awaits_opening", None)
-            if request.inherits:
-                # This server was cloned from a donor that may have lost rows, but some node runs a kingbus version that
-                # cannot record that. Forbid the server's promotion to source instead.
-                changes["may_promote"] = False
-            if request.priority not in {None, PROMOTION_PRIORITY_DEFAULT}:
-                raise ConflictError(
-                    "a node's kingbus version is too old to store failover priorities: upgrade every member first",
-                    hint="kingbus cluster upgrade-check",
-                )
 
         def change(choice: SourceChoice) -> None:
             entries = list_instances(choice, self._relay.state.source_config)
@@ -156,11 +141,11 @@ class DatabaseServerOperations:
                 instances.edit(choice, entry or DatabaseInstance(address=request.address), changes)
             except InvalidInstanceChangeError as error:
                 raise ConflictError(str(error), hint=error.hint) from error
-            if request.inherits and request.identity and self._records.can_record_row_loss:
+            if request.inherits and request.identity:
                 reason = escape_and_truncate(request.inherits, SUSPECT_REASON_CHARS_MAX)
                 suspects.mark_server_suspect(choice, request.identity, reason, request.address)
 
-        self._require_server_records_supported()
+        self._require_chosen_source()
         for each in self._records.list_recorded_servers():
             if (each.address, each.role, request.awaits_opening) == (request.address, ROLE_SOURCE, False):
                 # A call-off has given the writes back. Proxies should not wait for the next poll.
@@ -182,19 +167,11 @@ class DatabaseServerOperations:
         "password, unless the guard verifies TLS certificates.",
     )
     async def approve(self, request: schema.ApproveInstance) -> str:
-        if self._records.lowest_version() < MIN_VERSION_FOR_FAILOVER_PRIORITY:
-            raise ConflictError(
-                "a node's kingbus version is too old to store address approvals, so "
-                "guards may log in at every recorded address",
-                hint="kingbus cluster upgrade-check",
-            )
         return await self.change_approvals(schema.ChangeApprovals(add=[request.address]))
 
     @ForwardedLeaderOperation("PUT", CHANGE_APPROVALS_PATH)
     async def change_approvals(self, request: schema.ChangeApprovals) -> str:
-        """Add or remove addresses in the list of database servers to which automatic failover may log in. Do nothing if
-        a node's kingbus version is too old to store that list.
-        """
+        """Add or remove addresses in the list of database servers to which automatic failover may log in."""
 
         def change(choice: SourceChoice) -> None:
             update_approved_addresses(
@@ -205,8 +182,6 @@ class DatabaseServerOperations:
                 stores_list=request.stores_list,
             )
 
-        if self._records.lowest_version() < MIN_VERSION_FOR_FAILOVER_PRIORITY:
-            return ""
         if self._relay.state.choice is None:
             async with self._stored.lock:
                 await self._store_first_source_choice(change)
@@ -238,7 +213,7 @@ class DatabaseServerOperations:
     )
     async def note_rejoined(self, request: schema.NameServer) -> str:
         identity = request.server_uuid.lower()
-        if self._records.can_record_promotions:
+        if self._records.is_source_chosen:
             await self._records.update_source_choice(
                 lambda choice: instances.record_former_source_rejoined(choice, identity)
             )
@@ -262,7 +237,7 @@ class DatabaseServerOperations:
                 raise build_promotion_in_progress_error(promotion)
             choice.maintenance_until = until
 
-        self._require_server_records_supported()
+        self._require_chosen_source()
         await self._records.update_source_choice(change)
         return schema.time_text(until) or ""
 
@@ -354,7 +329,7 @@ class DatabaseServerOperations:
                 left = dict.fromkeys([chosen, *stored.addresses])
                 del left[request.mysql_addr]
                 await self._stored.propose(Command(source_config=copy_with_addresses(stored, list(left))))
-            if self._records.can_record_promotions:
+            if self._records.is_source_chosen:
                 await self._records.update_source_choice(
                     lambda choice: instances.remove_database_instance(choice, request.mysql_addr)
                 )
@@ -382,12 +357,11 @@ class DatabaseServerOperations:
             await filtered_replicas.add_filtered_replica(self._records, config, request.server_uuid, request.user)
         return ""
 
-    def _require_server_records_supported(self) -> None:
-        if not self._records.can_record_instances:
+    def _require_chosen_source(self) -> None:
+        if not self._records.is_source_chosen:
             raise UnavailableError(
-                "cannot record database servers: the relay has not pulled from a source yet, or "
-                "a node's kingbus version is too old",
-                hint="kingbus cluster upgrade-check",
+                "cannot record database servers: the relay has not pulled from a source yet",
+                hint="kingbus source status",
             )
 
 

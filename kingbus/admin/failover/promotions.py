@@ -44,13 +44,12 @@ empty, because nodes of kingbus 0.3.0 would take that as "writable" and answer a
 
 def check_promotions_supported(records: SourceChoiceStore) -> None:
     """Raise UnavailableError if the promotion of a replica to source cannot be written to the Raft log, because the
-    relay has never replicated or a node's kingbus version is too old.
+    relay has never replicated.
     """
-    if not records.can_record_promotions:
+    if not records.is_source_chosen:
         raise UnavailableError(
-            "cannot record a promotion: the relay has not pulled from a source yet, or a node's "
-            "kingbus version is too old",
-            hint="kingbus cluster upgrade-check",
+            "cannot record a promotion: the relay has not pulled from a source yet",
+            hint="kingbus source status",
         )
 
 
@@ -104,7 +103,7 @@ class PromotionOperations:
             config = self._relay.state.source_config
             promotion_record.begin_promotion(choice, config, request, is_lost=is_gone, now=read_voters_time(self._node))
             is_by_hand = choice.promotion.state == PROMOTION_BEGUN and not (request.by_guard or request.abandons)
-            if is_by_hand and self._receiver.records.can_record_reviews:
+            if is_by_hand:
                 is_unread = request.is_lost or not self._receiver.get_session_state().is_running
                 choice.promotion.commit_doubt = self._doubt_commits() if is_unread else ""
 
@@ -141,7 +140,7 @@ class PromotionOperations:
         def change(choice: SourceChoice) -> None:
             was_done = choice.promotion.state == PROMOTION_DONE
             promotion_record.advance(choice, request, now=read_voters_time(self._node))
-            if request.state == PROMOTION_DONE and not was_done and self._receiver.records.can_record_reviews:
+            if request.state == PROMOTION_DONE and not was_done:
                 leftovers.note_promotion_done(choice)
 
         stored = await self._receiver.records.update_source_choice(change)
@@ -185,7 +184,7 @@ class PromotionOperations:
         # The request contains only the replication channel's name, which the router has already used to select this
         # object.
         del request
-        if self._receiver.records.can_record_promotions:
+        if self._receiver.records.is_source_chosen:
             await self._receiver.records.update_source_choice(lambda choice: choice.ClearField("incident"))
         return ""
 

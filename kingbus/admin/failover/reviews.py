@@ -52,7 +52,7 @@ class ReviewOperations:
             source=choice.address,
             source_identity=choice.server_uuid,
             is_guarded=choice.is_guarded,
-            can_store=self._records.can_record_reviews,
+            can_store=self._records.is_source_chosen,
             revision=review.revision,
             identity=review.identity,
             reading=review.reading,
@@ -107,15 +107,15 @@ class ReviewOperations:
         summary="Accept something that a promotion has left undone",
     )
     async def accept(self, request: schema.AcceptLeftover) -> str:
-        if self._records.can_record_reviews:
+        if self._records.is_source_chosen:
             await self._update(lambda choice: leftovers.accept(choice, request.kind))
         return ""
 
     async def _update(self, change: Callable[[SourceChoice], None]) -> None:
-        if not self._records.can_record_reviews:
+        if not self._records.is_source_chosen:
             raise UnavailableError(
-                "cannot record the review: the relay has not pulled from a source yet, or a member is too old",
-                hint="kingbus cluster upgrade-check",
+                "cannot record the review: the relay has not pulled from a source yet",
+                hint="kingbus source status",
             )
         await self._records.update_source_choice(change)
 

@@ -54,7 +54,7 @@ from kingbus.source.choice.unshared import find_gtids_to_waive
 from kingbus.source.monitor.group_role import configured_group_role, list_members_with_role
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.choice import decode_optional_gtid_set, encode_optional_gtid_set
-from kingbus.state.command import MIN_VERSION_FOR_COPIES, MIN_VERSION_FOR_READER_STOPS, MIN_VERSION_FOR_UNCHECKED_SOURCE
+from kingbus.state.command import MIN_VERSION_FOR_READER_STOPS
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.hosting import judge_source_hosting
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF, PROMOTION_SOURCE_SWITCHED
@@ -193,7 +193,7 @@ class SourceFailover:
                     "the failover did not take place, because the source's settings were changed "
                     "meanwhile by another request"
                 )
-            waived = self._select_gtids_to_waive(examined, info)
+            waived = find_gtids_to_waive(examined.relay_source_state, info)
             await self._receiver.records.settle(info.server_uuid)
             _check_no_promotion_conflict(examined.relay_source_state.choice, address, request)
             # If this leader died between the two records, the next one would relay accepted transactions that are not
@@ -201,8 +201,7 @@ class SourceFailover:
             left_out = examined.relay_source_state.left_out_gtids
             waived_before = self._relay.state.waived_gtids
             choice = _build_source_choice(examined, request, waived)
-            if self._receiver.records.lowest_version() >= MIN_VERSION_FOR_UNCHECKED_SOURCE:
-                choice.is_unchecked = leaves_checks_to_receiver(examined, context)
+            choice.is_unchecked = leaves_checks_to_receiver(examined, context)
             if (
                 context.is_planned
                 and examined.relay_source_state.anonymous_part.unread_from
@@ -325,23 +324,9 @@ class SourceFailover:
         This comes first, because any leader may go on at the new source once the copy is waived.
         """
         copy = find_copy_to_record(examined.relay_source_state, examined.report)
-        if copy is None:
-            return
-        if self._receiver.records.lowest_version() < MIN_VERSION_FOR_COPIES:
-            if examined.relay_source_state.left_out_gtids:
-                raise _build_old_member_error()
-        elif await self._receiver.records.record_copy(copy):
+        if copy is not None and await self._receiver.records.record_copy(copy):
             choice.number += 1
             choice.copies.add(own=copy.own.encode(), originals=copy.originals.encode())
-
-    def _select_gtids_to_waive(self, examined: ServerExamination, info: SourceInfo) -> GtidSet:
-        """Return what readers go on without. While a member is too old for that, bookkeeping is relayed instead."""
-        gtids = find_gtids_to_waive(examined.relay_source_state, info)
-        if self._receiver.records.can_waive:
-            return gtids
-        if gtids.overlaps(info.gtid_purged) or examined.relay_source_state.left_out_gtids:
-            raise _build_old_member_error()
-        return GtidSet()
 
     async def _refuse_before_pause(self, login: SourceLoginParameters, request: schema.Failover) -> None:
         """Refuse a needless or hopeless failover without interrupting replication."""
@@ -633,13 +618,6 @@ def _parse_gtids(name: str, text: str) -> GtidSet:
         return GtidSet.parse(text)
     except MalformedGtidSetError as error:
         raise BadRequestError(f"{name} must be a GTID set: {error}") from None
-
-
-def _build_old_member_error() -> ConflictError:
-    return ConflictError(
-        "going on without these transactions needs a later version of kingbus than at least one member runs",
-        hint="upgrade every member, and repeat the command",
-    )
 
 
 def leaves_checks_to_receiver(examined: ServerExamination, context: SourceDecisionContext) -> bool:

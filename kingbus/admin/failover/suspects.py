@@ -30,7 +30,6 @@ from kingbus.source.choice.inquiry import SourceLoginParameters
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state import suspects
 from kingbus.state.ahead_readers import find_ahead_reader, is_still_ahead
-from kingbus.state.command import MIN_VERSION_FOR_RESTART_COUNTS
 from kingbus.state.filtered_replicas import get_table_filter_user
 from kingbus.state.instances import ROLE_SEEDING
 from kingbus.state.suspects import (
@@ -89,7 +88,7 @@ class PossibleRowLossOperations:
         `ours` holds the addresses and UUIDs of the relay and its sources; only replication channels that connect to
         these are examined.
         """
-        if not self._records.can_record_row_loss:
+        if not self._records.is_source_chosen:
             return
         with own_delay.move_on_after(SERVER_OBSERVE_SECONDS_MAX), suppress(KingbusError):
             with closing(await self._inquiry.connect(login)) as connection:
@@ -126,8 +125,8 @@ class PossibleRowLossOperations:
         return replies.SightingData(
             suspect=describe_data_loss_risk(choice, sighting.identity),
             suspect_number=record.suspect_number,
-            is_stored=self._records.can_record_row_loss,
-            wants_binlog=self._records.can_record_row_loss and is_wanted,
+            is_stored=self._records.is_source_chosen,
+            wants_binlog=self._records.is_source_chosen and is_wanted,
             shutdown_since=since,
         )
 
@@ -137,14 +136,8 @@ class PossibleRowLossOperations:
             # Do not record crashes or unsafe settings of a server that is being rebuilt from a copy of another server,
             # because the copy will replace all its rows.
             return
-
-        def change(choice: SourceChoice) -> None:
-            suspects.note_sighting(choice, sighting)
-            if self._records.lowest_version() < MIN_VERSION_FOR_RESTART_COUNTS:
-                find_server_record(choice, sighting.identity).unexamined_count = 0
-
-        if self._records.can_record_row_loss:
-            await self._records.update_source_choice(change)
+        if self._records.is_source_chosen:
+            await self._records.update_source_choice(lambda choice: suspects.note_sighting(choice, sighting))
 
     @LeaderRoute(
         "PUT",
@@ -222,9 +215,8 @@ class PossibleRowLossOperations:
         return ""
 
     def _require_row_loss_tracking(self) -> None:
-        if not self._records.can_record_row_loss:
+        if not self._records.is_source_chosen:
             raise ConflictError(
-                "cannot record possible row loss: the relay has not pulled from a source yet, or "
-                "a node's kingbus version is too old",
-                hint="kingbus cluster upgrade-check",
+                "cannot record possible row loss: the relay has not pulled from a source yet",
+                hint="kingbus source status",
             )

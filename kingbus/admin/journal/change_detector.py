@@ -197,9 +197,7 @@ class JournalChangeDetector:
                 del self._reported[key]
 
 
-def build_journal_lines(
-    observations: Iterable[JournalObservation], after: int, now: float, *, with_codes: bool = True
-) -> list[JournalLine]:
+def build_journal_lines(observations: Iterable[JournalObservation], after: int, now: float) -> list[JournalLine]:
     """Convert observed state changes into event journal entries. Timestamps also serve as ids, so each entry's time is
     made later than `after`, the previous entry's time in microseconds.
     """
@@ -213,7 +211,7 @@ def build_journal_lines(
                 subject=escape_and_truncate(observation.subject, JOURNAL_TEXT_CHARACTERS_MAX),
                 state=observation.state,
                 text=escape_and_truncate(observation.text, JOURNAL_TEXT_CHARACTERS_MAX),
-                code=escape_and_truncate(observation.code) if with_codes else "",
+                code=escape_and_truncate(observation.code),
             )
         )
     return lines

@@ -33,11 +33,6 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command, JournalLines
 from kingbus.problems import ProblemCode
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.command import (
-    MIN_VERSION_FOR_EVENT_JOURNAL,
-    MIN_VERSION_FOR_INSTANCE_LIST,
-    MIN_VERSION_FOR_PROBLEM_CODES,
-)
 from kingbus.state.instances import list_instances
 from kingbus.state.suspects import find_server_record
 
@@ -102,34 +97,28 @@ class JournalWriter:
             unmet: set[tuple[str, str]] = set()
             while leadership.term == term:
                 now = trio.current_time()
-                if self._common_raft_format_version >= MIN_VERSION_FOR_EVENT_JOURNAL:
-                    waiting, self._waiting = self._waiting, set()
-                    found = [*self._of_cluster(news), *self._repairs()]
-                    if now >= next_replicas:
-                        next_replicas = now + REPLICA_CHECK_INTERVAL_SECONDS
-                        found += await self._find_replica_changes(news)
-                        before, unmet = unmet, self._list_unmet_reader_needs()
-                        if unmet - before:
-                            # A connector loses changes from now on, and the setting may last only briefly.
-                            next_warnings = max(now, led_since + NEW_LEADER_WARNING_DELAY_SECONDS)
-                    if now >= next_warnings:
-                        next_warnings = now + WARNING_CHECK_INTERVAL_SECONDS
-                        found += await self._find_warning_changes(news, now - led_since)
-                    if waiting != self._waiting:
-                        # Commits may hang for less than the interval between two checks.
-                        next_warnings = now
-                    if found and not await self._replicate_journal_lines(news, found):
-                        break
+                waiting, self._waiting = self._waiting, set()
+                found = [*self._of_cluster(news), *self._repairs()]
+                if now >= next_replicas:
+                    next_replicas = now + REPLICA_CHECK_INTERVAL_SECONDS
+                    found += await self._find_replica_changes(news)
+                    before, unmet = unmet, self._list_unmet_reader_needs()
+                    if unmet - before:
+                        # A connector loses changes from now on, and the setting may last only briefly.
+                        next_warnings = max(now, led_since + NEW_LEADER_WARNING_DELAY_SECONDS)
+                if now >= next_warnings:
+                    next_warnings = now + WARNING_CHECK_INTERVAL_SECONDS
+                    found += await self._find_warning_changes(news, now - led_since)
+                if waiting != self._waiting:
+                    # Commits may hang for less than the interval between two checks.
+                    next_warnings = now
+                if found and not await self._replicate_journal_lines(news, found):
+                    break
                 with trio.move_on_at(next_aligned_wakeup_time(CLUSTER_POLL_SECONDS)):
                     await leadership.wait_lost(term)
 
     def _list_unmet_reader_needs(self) -> set[tuple[str, str]]:
         return {(name, it.code) for name, each in self._channels().items() for it in each.source.readers.problems()}
-
-    @property
-    def _common_raft_format_version(self) -> int:
-        members = (member.id for member in self._node.cluster)
-        return self._relays.state.highest_common_format_version(members)
 
     def _of_cluster(self, news: JournalChangeDetector) -> Iterator[JournalObservation]:
         cluster, status, now = self._node.cluster, self._node.status(), self._clock()
@@ -166,8 +155,7 @@ class JournalWriter:
         yield observations.observe_unacknowledged_commits(name, receiver)
         yield observations.observe_harmless_given_up(name, state)
         yield from story.observe_undone_transactions(evidence.recent_undo_reports)
-        is_recorded = self._common_raft_format_version >= MIN_VERSION_FOR_INSTANCE_LIST
-        if state.choice and is_recorded and promotions and not story.awaits_guard_explanation(promotions[-1]):
+        if state.choice and promotions and not story.awaits_guard_explanation(promotions[-1]):
             entries = list_instances(state.choice, state.source_config)
             presence = source.guards.former_source_states()
             yield from story.observe_old_sources(state.choice.promotion, entries, presence)
@@ -214,9 +202,7 @@ class JournalWriter:
         """
         state, now = self._relays.state, self._clock()
         last = state.journal[-1].time if state.journal else 0
-        lines = build_journal_lines(
-            found, last, now, with_codes=self._common_raft_format_version >= MIN_VERSION_FOR_PROBLEM_CODES
-        )
+        lines = build_journal_lines(found, last, now)
         try:
             await propose(self._node, state, Command(journal=JournalLines(lines=lines)))
         except KingbusError as error:

@@ -68,10 +68,6 @@ class ClusterKeyDistributor:
         self._verified: ClusterKey | None = None
         self._known = BroadcastNotification()
         self._committed_at_start = 0
-        self.is_needed = False
-        """Whether any operation on this node has asked for the cluster's encryption key through
-        `wait_for_cluster_key`.
-        """
 
     @property
     def secret(self) -> ClusterKeyring | None:
@@ -142,7 +138,6 @@ class ClusterKeyDistributor:
         """Wait until this node has the cluster's encryption key, and return the key. Raises UnavailableError after
         `CLUSTER_KEY_WAIT_SECONDS_MAX`.
         """
-        self.is_needed = True
         with trio.move_on_after(CLUSTER_KEY_WAIT_SECONDS_MAX):
             while (secret := self.secret) is None:
                 await self._known.wait_for_notification()

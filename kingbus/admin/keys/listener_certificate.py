@@ -1,8 +1,7 @@
 """Provides a generated TLS certificate that all nodes present to replicas, so that TLS needs no configuration.
 
 The Raft log stores the certificate, with its private keys encrypted by the cluster key. A node that finds none at
-startup generates one; the first leader's certificate is then stored and adopted by all nodes. While any node's kingbus
-version is too old for this, each node keeps its own certificate.
+startup generates one; the first leader's certificate is then stored and adopted by all nodes.
 """
 
 from collections.abc import Awaitable, Callable
@@ -14,15 +13,12 @@ from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.log import get_logger
 from kingbus.node.machine import ThreadRunner
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Command, ServerCertificate
+from kingbus.pb.command_pb2 import ServerCertificate
 from kingbus.replicas.server.certificate import GeneratedCertificate
 from kingbus.security.secrets import WrongKeyError
-from kingbus.state.command import version_needed
 from kingbus.state.relay_state import RelayState
 
 _log = get_logger("admin")
-
-MIN_VERSION_FOR_SERVER_CERTIFICATE = version_needed(Command(server_certificate=ServerCertificate()))
 
 
 class CertificateConsumer(Protocol):
@@ -38,8 +34,8 @@ class ListenerCertificate:
     """Provides the TLS certificate that every node presents to replicas. The leader creates and renews the certificate
     in the Raft log, and each node installs it from there.
 
-    `announce` writes a certificate to the Raft log. `lowest_version` returns the newest log format that all nodes
-    understand. Clients may have pinned the certificate, so it is replaced only when it is due by `proven_time`.
+    `announce` writes a certificate to the Raft log. Clients may have pinned the certificate, so it is replaced
+    only when it is due by `proven_time`.
     """
 
     def __init__(
@@ -48,7 +44,6 @@ class ListenerCertificate:
         node: RaftDriver,
         keys: ClusterKeyDistributor,
         state: Callable[[], RelayState],
-        lowest_version: Callable[[], int],
         announce: Callable[[ServerCertificate], Awaitable[None]],
         listeners: CertificateConsumer,
         runner: ThreadRunner,
@@ -58,7 +53,6 @@ class ListenerCertificate:
         self._node = node
         self._keys = keys
         self._state = state
-        self._lowest_version = lowest_version
         self._announce = announce
         self._listeners = listeners
         self._runner = runner
@@ -80,10 +74,6 @@ class ListenerCertificate:
         await self._install_stored_certificate()
         secret, shown = self._keys.secret, self._shown
         if secret is None or shown is None or not self._node.leadership.is_ready:
-            return
-        if self._lowest_version() < MIN_VERSION_FOR_SERVER_CERTIFICATE:
-            # Do not write the certificate to the Raft log yet, because some node runs a kingbus version that cannot
-            # apply such an entry.
             return
         if self._state().server_certificate is None:
             await self._announce(shown.to_encrypted_record(secret))

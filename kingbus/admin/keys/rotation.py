@@ -40,27 +40,18 @@ from kingbus.pb.command_pb2 import (
     Command,
     FormerAuthority,
     JoinToken,
-    MemberAttributes,
     RevokedCertificates,
 )
 from kingbus.problems import Problem, ProblemCode
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.authority import ClusterCertificateAuthority, TrustedAuthorities
 from kingbus.security.revocations import RevokedClientCertificates
-from kingbus.state.command import version_needed
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
 from kingbus.texts import format_and_n_more_suffix, format_shell_arguments
 
 _log = get_logger("admin")
 
-MIN_VERSION_FOR_KEY_IDS: Final = version_needed(Command(member_attributes=MemberAttributes(key_ids=["some"])))
-"""The minimum Raft log format version that all nodes must support before a node may publish the ids of the encryption
-keys that it holds.
-"""
-REVOKE_BY_SERIAL_MIN_VERSION: Final = version_needed(
-    Command(cluster_key=ClusterKey(revoked=[RevokedCertificates(serial_prefix=1)]))
-)
 FORMER_CA_CERTIFICATES_MAX: Final = 4
 """How many former CA certificates are kept, so that clients which still trust one can verify its successor. Each adds 1
 kB to every Raft snapshot.
@@ -347,7 +338,7 @@ class KeyRotationOperations:
                     f"listed: kingbus ca revoke {format_shell_arguments(request.name, force=True)}",
                 )
             others = [each for each in announced.revoked if each.name != request.name]
-            revoked = self._build_revocation(request.name)
+            revoked = _build_revocation(request.name)
             if len(others) >= REVOKED_MAX:
                 others.remove(_find_obsolete_revocation(others))
             issued = [each for each in announced.issued if each.name != request.name]
@@ -363,16 +354,6 @@ class KeyRotationOperations:
         announced = self._relays.state.cluster_key
         for name in [each.name for each in announced.issued if each.name in names] if announced else ():
             await self.revoke(schema.RevokeCertificate(name=name, force=True))
-
-    def _build_revocation(self, name: str) -> RevokedCertificates:
-        members = [member.id for member in self._node.cluster]
-        now = int(time.time())
-        if self._relays.state.highest_common_format_version(members) >= REVOKE_BY_SERIAL_MIN_VERSION:
-            return RevokedCertificates(name=name, time=now, serial_prefix=secrets.randbits(63) + 1)
-        # Some node runs an older kingbus version, which can only revoke certificates by their time of issue, and a
-        # revocation cannot wait for an upgrade. Use a later time than this name's previous revocation, in case this
-        # leader's clock is behind.
-        return RevokedCertificates(name=name, time=max(now, self.revoked.times.get(name, 0) + 1))
 
     async def step(self) -> None:
         """On the Raft leader, continue a rotation of the cluster's encryption key: re-encrypt the stored secrets, and
@@ -474,6 +455,10 @@ class KeyRotationOperations:
 
     async def _propose_key_record(self, announced: ClusterKey) -> None:
         await propose(self._node, self._relays.state, Command(cluster_key=announced))
+
+
+def _build_revocation(name: str) -> RevokedCertificates:
+    return RevokedCertificates(name=name, time=int(time.time()), serial_prefix=secrets.randbits(63) + 1)
 
 
 def members_without_key(key_id: str, cluster: Cluster, state: RelayState) -> list[str]:

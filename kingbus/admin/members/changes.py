@@ -23,7 +23,7 @@ from kingbus.admin.common.operation import (
     LostReplyRetryRule,
     Route,
 )
-from kingbus.admin.common.proposals import propose, require_command_version
+from kingbus.admin.common.proposals import propose
 from kingbus.admin.failover.guards import GuardOperations
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.members.renewal import MemberReplacement, revoke_join_tokens_used_by_name
@@ -33,13 +33,12 @@ from kingbus.log import get_logger
 from kingbus.membership.errors import NotALearnerError, NotAVoterError
 from kingbus.membership.member import Member, normalize_url
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Command, MemberAttributes, UserChanges
+from kingbus.pb.command_pb2 import Command, MemberAttributes
 from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT, Problem
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.secrets import WrongKeyError
 from kingbus.state.authentication import carry_over_login_requirement
-from kingbus.state.command import MIN_VERSION_FOR_DEMOTION
 
 SET_MEMBER_ATTRIBUTES_PATH: Final = "/internal/attributes"
 _MEMBER_ROUTE_ERROR_STATUSES: Final = (*WRITE_ROUTE_ERROR_STATUSES, 410)
@@ -318,12 +317,8 @@ class MemberOperations:
         member = self._find_member(request.name)
         if member.learner:
             return self._member_list_as_json()
-        require_command_version(self._node, self._relays.state, MIN_VERSION_FOR_DEMOTION)
         if member.name == self._name:
             self._check_new_leader_can_replicate()
-        # An older node that joins later would skip the change and miscount the voters. This empty command stops it.
-        barrier = Command(version=MIN_VERSION_FOR_DEMOTION, user_changes=UserChanges())
-        await propose(self._node, self._relays.state, barrier)
         with contextlib.suppress(NotAVoterError):
             await self._node.membership.demote(member.id)
             _log.info("member demoted", name=member.name)

@@ -60,7 +60,6 @@ from kingbus.pb.command_pb2 import Command, ServerConfig, SourceAccount, User, U
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.secrets import FORWARDING_PASSWORD_CIPHER_CONTEXT
 from kingbus.state.accounts import ANY_HOST, account_key, get_user_account_key
-from kingbus.state.command import is_long_password
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
 from kingbus.texts import format_shell_arguments
@@ -505,8 +504,6 @@ class UserOperations:
             )
             account = SourceAccount(user=user, password=sealed, id=secrets.token_bytes(8))
             fields["queries"] = capture.encode_source_account(account)
-            if is_long_password(sealed.ciphertext):
-                fields["has_long_password"] = True
         if fields and any(name in node_local_user_names(each) for each in self._listener_configs_by_channel()):
             raise capture.build_user_name_clash_error(name)
         return fields

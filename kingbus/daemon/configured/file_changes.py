@@ -9,7 +9,7 @@ import trio
 
 from kingbus import log
 from kingbus.admin.api.errors import UnavailableError, status_of
-from kingbus.admin.common.proposals import propose, require_command_version
+from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.backoff import ExponentialBackoff
 from kingbus.daemon.configured.history import History, name_history
@@ -19,7 +19,6 @@ from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Command
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.command import MIN_VERSION_FOR_FILE_NOTES
 
 _log = log.get_logger("daemon")
 
@@ -130,7 +129,6 @@ class FileChanges:
         self, topic: Topic, subject: str, statement: Statement, attempt: _Attempt, supporters: Sequence[int]
     ) -> bool:
         """Apply an agreed statement if that is due, and tell whether the log has noted it."""
-        require_command_version(self._node, self._relays.state, MIN_VERSION_FOR_FILE_NOTES)
         keys, notes = await self._keys.wait_for_cluster_key(), self._relays.state.file_notes
         note = Note.open(notes.get(subject), keys)
         history = History.from_note(Note.open(notes.get(name_history(subject)), keys))

@@ -4,16 +4,13 @@ from functools import partial
 
 from kingbus import log
 from kingbus.accounts.users import ADMIN, build_user_record
-from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.api.member_requests import Forward
-from kingbus.admin.common.proposals import require_command_version
 from kingbus.admin.users.changes import FIRST_ADMIN_PATH
 from kingbus.daemon.startup.options import NodeOptions
 from kingbus.node.machine import ThreadRunner
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import User
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.command import MIN_VERSION_FOR_FIRST_ADMIN
 
 _log = log.get_logger("daemon")
 
@@ -37,17 +34,9 @@ class FirstAdmin:
         self._forward = forward
         self._runner = runner
         self._user: User | None = None
-        self._has_waited = False
 
     async def step(self) -> None:
         if self._password is None or self._relays.state.had_first_admin:
-            return
-        try:
-            require_command_version(self._node, self._relays.state, MIN_VERSION_FOR_FIRST_ADMIN)
-        except UnavailableError:
-            if not self._has_waited:
-                _log.info("auth.first-admin waits until every member has started with this version")
-            self._has_waited = True
             return
         if self._user is None:
             build = partial(build_user_record, native=False)

@@ -259,7 +259,6 @@ class SourceConfigInitializer:
         if not self._node.leadership.is_ready:
             return
         await self._source.record_trial_restore()
-        await self._source.store_mariadb_flavor()
         await self._source.release_held_semi_sync()
         if configured is None:
             return

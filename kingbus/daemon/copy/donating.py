@@ -21,7 +21,6 @@ from kingbus.daemon.copy import calls
 from kingbus.daemon.copy.choice import DonorStatus
 from kingbus.node.machine import ThreadRunner
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.state.command import MIN_VERSION_FOR_SEGMENT_COPY
 from kingbus.storage.copy.donor import FileCopyDonor
 from kingbus.storage.copy.errors import StaleCopyManifestError
 from kingbus.storage.errors import StorageError
@@ -59,8 +58,6 @@ class _ActiveFileOffer:
 class DataFileDonorService:
     """Serves this member's data files to lagging peers that copy the files instead of replaying the Raft log. Each peer
     gets its own fixed set of files, called an offer.
-
-    `lowest_version` returns the Raft log format version that all members support.
     """
 
     def __init__(
@@ -71,7 +68,6 @@ class DataFileDonorService:
         transport: Transport,
         store: RaftLogStore,
         database: StateStore,
-        lowest_version: Callable[[], int],
         are_commits_waiting: Callable[[], bool],
         runner: ThreadRunner,
     ) -> None:
@@ -79,7 +75,6 @@ class DataFileDonorService:
         self._node = node
         self._store = store
         self._database = database
-        self._lowest_version = lowest_version
         self._are_commits_waiting = are_commits_waiting
         self._runner = runner
         self._gifts: dict[int, _ActiveFileOffer] = {}
@@ -135,10 +130,6 @@ class DataFileDonorService:
 
     def _reason_to_refuse_file_copy(self) -> str:
         node = self._node
-        if self._lowest_version() < MIN_VERSION_FOR_SEGMENT_COPY:
-            # Serve no data files during a rolling upgrade, because the downloading member could still be downgraded to
-            # a version that cannot read the copied files.
-            return "data files cannot be copied while a member runs an older version of kingbus"
         if self._store.corruption_message or self._database.corruption_message:
             return "the peer cannot be copied from, because its files are damaged"
         if node.gate.is_copying or node.is_behind_known_membership or node.status().is_installing:

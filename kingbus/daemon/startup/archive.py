@@ -54,10 +54,6 @@ from kingbus.source.choice.inquiry import SourceLoginParameters
 from kingbus.storage.layout import ARCHIVE_MEMORY_FILE, ARCHIVE_RECORD_FILE
 from kingbus.threads import BlockingCallRunner
 
-MIN_VERSION_FOR_ARCHIVE_ENCRYPTION = 11
-"""The lowest Raft log format version that a member must support in order to read and write an encrypted
-binlog archive.
-"""
 ARCHIVE_UPLOAD_THREAD_COUNT = 3
 """The number of threads that upload to the binlog archive: one each for completed files, the file that is still
 growing, and the archive's catalogue. A large upload on a slow connection thus blocks none of the others.
@@ -192,7 +188,6 @@ class ArchiveComponents:
             store=watched,
             runner=BlockingCallRunner(1, abandoned=True),
             leads=view.leads,
-            lowest_version=view.common_log_version,
             has_former_key=store.is_not_under_current_key,
         )
         self.archiver.also["backups"] = self.backups.sync_list_if_due
@@ -235,16 +230,14 @@ class ArchiveComponents:
             survey_seconds=QUICK_SURVEY_SECONDS if self._is_directory else BUCKET_SURVEY_SECONDS,
         )
         self.archiver.also["self-check"] = self._check_itself
-        self._keys: ArchiveKeyFileWatcher | None = None
         if archive.encrypt is not None:
-            self._keys = ArchiveKeyFileWatcher(
+            keys = ArchiveKeyFileWatcher(
                 store,
                 BlockingCallRunner(1, abandoned=True),
                 load=partial(read_archive_keys, archive.encrypt.key_file),
-                too_old=partial(view.members_below_version, MIN_VERSION_FOR_ARCHIVE_ENCRYPTION),
-                knows_versions=view.knows_member_versions,
+                has_leader=view.has_leader,
             )
-            self.archiver.also["keys"] = self._keys.step
+            self.archiver.also["keys"] = keys.step
 
     async def _test_writing(self) -> None:
         """Write a test object, until that has worked once. So a follower shows that it could not archive."""
@@ -283,14 +276,11 @@ class ArchiveComponents:
             yield build_incomplete_backups_problem(names)
 
     def problems(self) -> Iterator[Problem]:
-        """Yield status problems of the binlog archive: encryption that cannot be used, a missing key, an archive that
-        stays over its retention limit, is not shared or has lost files, and backups that must be registered again.
+        """Yield status problems of the binlog archive: a missing key, an archive that stays over its retention limit,
+        is not shared or has lost files, and backups that must be registered again.
 
         Failed uploads are not reported here.
         """
-        if self._keys is not None and (obstacle := self._keys.describe_encryption_blocker()):
-            action = "upgrade the older members, and set archive.encrypt.key-file there"
-            yield Problem(code=ProblemCode.ARCHIVE_CLEAR, text=obstacle, action=action, advice=action)
         if self.archiver.key_error:
             yield Problem(code=ProblemCode.ARCHIVE_KEY, text=self.archiver.key_error)
         yield from self._self_check_problems()

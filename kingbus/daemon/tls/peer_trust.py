@@ -5,18 +5,13 @@ certificates are required from then on. This module must not depend on sockets.
 """
 
 import time
-from collections.abc import Awaitable, Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection
 
 from kingbus import log, metrics
 from kingbus.admin.common.views import members_without_certificates
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.pb.command_pb2 import Command, MemberAttributes
-from kingbus.problems import Problem, ProblemCode
-from kingbus.state.command import version_needed
 
 _log = log.get_logger("daemon")
-
-MIN_VERSION_FOR_PEER_TLS = version_needed(Command(member_attributes=MemberAttributes(peer_tls=True)))
 
 
 class PeerCertificateRule:
@@ -77,37 +72,11 @@ class PeerCertificateRule:
             if each.id not in known.members and each.name not in has_key and not self._view.has_heard(each.id)
         }
 
-    def should_announce_tls(self, member_id: int) -> bool:
-        """Return whether this member should record in the Raft log that it has a TLS certificate for connections
-        between members.
-
-        The member waits until every other member's version can read that record.
-        """
-        own, ids = (self._view.state().members.get(member_id), [each.id for each in self._view.cluster()])
-        if own is not None and own.peer_tls:
-            return True
-        return (
-            all(each in self._view.state().members for each in ids)
-            and self._view.state().highest_common_format_version(ids) >= MIN_VERSION_FOR_PEER_TLS
-        )
-
     def members_lacking_certificates(self) -> list[str]:
         """Return the names of the cluster members that have not yet announced a TLS certificate for connections between
         members.
         """
         return members_without_certificates(self._view.cluster(), self._view.state())
-
-    def problems(self) -> Iterator[Problem]:
-        """Yield a problem if any members run a version that cannot encrypt peer traffic."""
-        known = self._view.state().members
-        old = [
-            each.name
-            for each in self._view.cluster()
-            if each.id in known and known[each.id].command_version < MIN_VERSION_FOR_PEER_TLS
-        ]
-        if old:
-            text = f"what is sent to {', '.join(old)} is not encrypted: upgrade every member"
-            yield Problem(code=ProblemCode.NOT_ENCRYPTED, text=text)
 
     async def step(self) -> None:
         """Make TLS certificates mandatory between members once every member has one.

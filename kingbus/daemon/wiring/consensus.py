@@ -99,7 +99,6 @@ class ConsensusComponents:
             transport=self.transport,
             store=opened.store,
             database=opened.database,
-            lowest_version=self.view.common_log_version,
             are_commits_waiting=opened.relay_state_machine.default.pacing.are_commits_waiting,
             runner=runner,
         )

@@ -95,7 +95,7 @@ class ControlPlane:
             cluster_view=consensus.view,
             reopen_controller=consensus.reopening,
             auth_requirement_tracker=self.authentication,
-            security_problem_sources=(security.peer_certificate_rule, security.certificates, security.rotation),
+            security_problem_sources=(security.certificates, security.rotation),
             log_comparer=consensus.comparer,
             host_names=self.host_names,
             background_tasks=self.side_tasks,

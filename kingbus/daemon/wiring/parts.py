@@ -139,7 +139,6 @@ class NodeComponents:
             node=self.consensus.node,
             view=self.consensus.view,
             keys=self.security.cluster_key_distributor,
-            peer_trust=self.security.peer_certificate_rule,
             encrypts=self.consensus.encrypts,
             channels=channels,
             authentication=self.control.authentication,
@@ -171,7 +170,7 @@ class NodeComponents:
         with another seed may have connected before this node knew its own.
         """
         self.consensus.transport.disconnect_other_logs()
-        if await self._identity.step(needs_key=self.security.cluster_key_distributor.is_needed):
+        if await self._identity.step():
             await self.security.cluster_key_distributor.step()
 
 

@@ -90,7 +90,6 @@ class SecurityComponents:
             proven_time=proven_time,
             keys=self.cluster_key_distributor,
             state=view.state,
-            lowest_version=view.common_log_version,
             announce=announcements.announce_certificate,
             listeners=self.listener_tls,
             runner=runner,

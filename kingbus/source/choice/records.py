@@ -1,8 +1,5 @@
 """Reads and writes two kinds of Raft log records: which database server is the source, and which servers have
 transactions that diverge from the relay's.
-
-While some node runs a kingbus version too old for these records, the leader keeps them only in memory, and the next
-leader infers the source from the last replication connection.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,7 +14,6 @@ from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import AcceptGap, Command, HistoryDiffers, SourceChoice, SourceConfig, SourceCopy
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.proposals import ProposingRaftNode, propose_and_wait_until_applied
-from kingbus.servers.errors import ReplicationImpossibleError
 from kingbus.servers.server_info import SourceInfo, is_current_source
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import SourceDecision
@@ -37,20 +33,6 @@ from kingbus.state.choice import (
     encode_optional_gtid_set,
     get_gtids_skipped_by_recovery,
     update_source_for_new_config,
-)
-from kingbus.state.command import (
-    MIN_VERSION_FOR_COPIES,
-    MIN_VERSION_FOR_GUARD_FAILURES,
-    MIN_VERSION_FOR_HARMLESS_GTIDS,
-    MIN_VERSION_FOR_INSTANCE_LIST,
-    MIN_VERSION_FOR_PROMOTIONS,
-    MIN_VERSION_FOR_REVIEWS,
-    MIN_VERSION_FOR_SOURCE_PLACE,
-    MIN_VERSION_FOR_SOURCE_RECORD,
-    MIN_VERSION_FOR_SUSPECT_SERVERS,
-    MIN_VERSION_FOR_WAIVED_GTIDS,
-    MIN_VERSION_FOR_WAIVER_TIME,
-    version_needed,
 )
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.copies import Copy
@@ -159,7 +141,7 @@ class SourceChoiceStore:
         self, *, node: ProposingRaftNode, relay: ChannelBinlogReader, lowest_version: Callable[[], int]
     ) -> None:
         """Create the access to a channel's records in the Raft log. `lowest_version` returns the newest version of log
-        entries that every node understands; records that need a newer version stay in memory.
+        entries that every node understands.
         """
         self._node = node
         self._relay = relay
@@ -167,11 +149,6 @@ class SourceChoiceStore:
         self.stored = BroadcastNotification()
         self.found_safe_at: float | None = None
         """When, by trio's clock, a poll last proved that the relay has every confirmed commit."""
-        self._differing: dict[str, HistoryDiffers] = {}
-        self._choice: tuple[SourceChoice, SourceConfig] | None = None
-        """The selected source server and the source configuration at that time. This is kept in memory only while some
-        node is too old for the choice to be stored in the Raft log.
-        """
 
     # The following methods read and change the record of which database server is the source.
 
@@ -182,39 +159,24 @@ class SourceChoiceStore:
         state = self._relay.state
         if state.choice is not None:
             return update_source_for_new_config(state.choice, state.executed, state.source_config, config, state.source)
-        if self._choice is not None:
-            return update_source_for_new_config(self._choice[0], state.executed, self._choice[1], config)
         stored = state.source_config
         if stored is None or not stored.addresses:
             return derive_source_record(config, state.source, has_session=False)
         implied = derive_source_record(stored, state.source, has_session=bool(state.session))
         return update_source_for_new_config(implied, state.executed, stored, config)
 
-    @property
-    def can_record_source_choice(self) -> bool:
-        """Whether all cluster nodes are new enough for the selected source to be recorded in the Raft log."""
-        return self._relay.state.choice is not None or self.lowest_version() >= MIN_VERSION_FOR_SOURCE_RECORD
-
     async def store_source_choice(self, choice: SourceChoice) -> None:
         """Store in the Raft log which database server is the source. Raises ConcurrentSourceChoiceUpdateError if a
         concurrent change was stored first, and passes on the errors of the Raft proposal.
         """
         state, proposed = self._relay.state, copy_protobuf_message(choice)
-        if not self.can_record_source_choice:
-            assert state.source_config is not None
-            self._choice = proposed, state.source_config
-            return
         proposed.channel = state.channel
-        if self.lowest_version() < MIN_VERSION_FOR_HARMLESS_GTIDS:
-            # An older member knows these transactions only as given up.
-            proposed.harmless = b""
         if state.choice is None:
             proposed.number = 1
-        elif self.can_record_instances:
+        else:
             record_roles_after_source_change(state.choice, proposed)
-            if self.can_record_row_loss:
-                mark_wiped_servers_suspect(proposed)
-                mark_servers_with_extra_rows(state.choice, proposed)
+            mark_wiped_servers_suspect(proposed)
+            mark_servers_with_extra_rows(state.choice, proposed)
         await propose_and_wait_until_applied(self._node, Command(source_choice=proposed))
         self.stored.notify_all_waiters()
         if self._relay.state.choice != proposed:
@@ -223,35 +185,11 @@ class SourceChoiceStore:
             )
 
     @property
-    def can_record_promotions(self) -> bool:
-        """Whether the Raft log can store the progress of a promotion and the source's semi-sync safety, which requires
-        a selected source and a recent kingbus version on every node.
+    def is_source_chosen(self) -> bool:
+        """Whether the Raft log has a record of the selected source. Promotions, the source's semi-sync safety, the
+        database servers and what guards have left undone are all stored in that record.
         """
-        return self._relay.state.choice is not None and self.lowest_version() >= MIN_VERSION_FOR_PROMOTIONS
-
-    @property
-    def can_record_instances(self) -> bool:
-        """Whether the Raft log can store the list of database servers and maintenance periods, which requires a
-        selected source and a recent kingbus version on every node.
-        """
-        return self._relay.state.choice is not None and self.lowest_version() >= MIN_VERSION_FOR_INSTANCE_LIST
-
-    @property
-    def can_record_row_loss(self) -> bool:
-        """Whether the Raft log can mark database servers as possibly missing rows, which requires a selected source and
-        a recent kingbus version on every node.
-        """
-        return self._relay.state.choice is not None and self.lowest_version() >= MIN_VERSION_FOR_SUSPECT_SERVERS
-
-    @property
-    def can_record_failures(self) -> bool:
-        """Whether the Raft log can store what a guard has left undone."""
-        return self._relay.state.choice is not None and self.lowest_version() >= MIN_VERSION_FOR_GUARD_FAILURES
-
-    @property
-    def can_record_reviews(self) -> bool:
-        """Whether the Raft log can store what a promotion has left undone."""
-        return self._relay.state.choice is not None and self.lowest_version() >= MIN_VERSION_FOR_REVIEWS
+        return self._relay.state.choice is not None
 
     def list_recorded_servers(self) -> list[DatabaseInstance]:
         """Return the database servers (the source and its replicas) that are registered in the Raft log, or an empty
@@ -269,12 +207,11 @@ class SourceChoiceStore:
         """
         for tries_left in reversed(range(_CHOICE_UPDATE_ATTEMPTS)):
             present = self._relay.state.choice
-            assert present is not None, "see `can_record_promotions`"
+            assert present is not None, "see `is_source_chosen`"
             wanted = copy_protobuf_message(present)
-            if self.can_record_row_loss:
-                # kingbus 0.4.0 only flagged a server as wiped. Convert that flag to the current "may have lost rows"
-                # mark before `change` runs, because `change` might clear the flag.
-                mark_wiped_servers_suspect(wanted)
+            # kingbus 0.4.0 only flagged a server as wiped. Convert that flag to the current "may have lost rows"
+            # mark before `change` runs, because `change` might clear the flag.
+            mark_wiped_servers_suspect(wanted)
             change(wanted)
             try:
                 if wanted != present:
@@ -296,19 +233,14 @@ class SourceChoiceStore:
             assert report.info is not None
             choice = copy_with_next_revision(choice) if choice is known.choice else choice
             await self.store_place(choice, report.info.server_uuid, report.place, is_gap=False)
-        elif choice is not known.choice or (self.can_record_source_choice and self._relay.state.choice is None):
+        elif choice is not known.choice or not self.is_source_chosen:
             await self.store_source_choice(choice)
 
     async def store_place(self, choice: SourceChoice, server_uuid: str, found: PlaceVerdict, *, is_gap: bool) -> None:
         """Store the next revision of the record, with the place at which a relay without GTIDs goes on.
 
-        Raises ReplicationImpossibleError if a member is too old, and the errors of `store_source_choice`.
+        Raises the errors of `store_source_choice`.
         """
-        if self.lowest_version() < MIN_VERSION_FOR_SOURCE_PLACE:
-            raise ReplicationImpossibleError(
-                f"the relay could go on at {found.place}, but not every member is known to support that without GTIDs",
-                hint="start every member, and upgrade those of an earlier version",
-            )
         place = choice.place
         place.CopyFrom(build_place(self._relay.state, server_uuid, found.ranges, is_gap=is_gap))
         place.after_file, place.after_position = found.relay_end
@@ -329,17 +261,12 @@ class SourceChoiceStore:
                 if old.server_uuid == server_uuid.lower() and found.interval_count <= INTERVALS_MAX:
                     old.harmless = found.encode()
 
-        if self._relay.state.choice is not None and self.lowest_version() >= MIN_VERSION_FOR_HARMLESS_GTIDS:
+        if self.is_source_chosen:
             await self.update_source_choice(add)
-
-    @property
-    def can_waive(self) -> bool:
-        """Whether every node can let readers go on without a new source's own transactions."""
-        return self.lowest_version() >= MIN_VERSION_FOR_WAIVED_GTIDS
 
     async def learn_copies(self, copies: Sequence[Copy]) -> None:
         """Record the copies of a relay that is the source, before their transactions are waived here too."""
-        for copy in copies if self.lowest_version() >= MIN_VERSION_FOR_COPIES else ():
+        for copy in copies:
             choice = self._relay.state.choice
             if choice is not None and all(each.own != copy.own.encode() for each in choice.copies):
                 await self.record_copy(copy)
@@ -355,7 +282,7 @@ class SourceChoiceStore:
     async def record_waiver_time(self, known: RelaySourceState, info: SourceInfo) -> None:
         """Record that all waived transactions are older than `info`, which is of an accepted source."""
         state = self._relay.state
-        if state.choice is None or self.lowest_version() < MIN_VERSION_FOR_WAIVER_TIME:
+        if state.choice is None:
             return
         is_accepted = known.is_at_unproven_switch or bool(state.accepted_gap)
         found = derive_waiver_time(state.choice.waiver_time, state.waived_gtids, info, is_accepted=is_accepted)
@@ -363,7 +290,7 @@ class SourceChoiceStore:
             await self.update_source_choice(lambda wanted: wanted.waiver_time.CopyFrom(found))
 
     async def waive(self, gtids: GtidSet, *, harmless: GtidSet | None = None) -> None:
-        """Record that the relay and its readers go on without these transactions, if every node understands that.
+        """Record that the relay and its readers go on without these transactions.
 
         Those that are `harmless` will not count against a server that has them, once another one is the source.
         """
@@ -372,52 +299,31 @@ class SourceChoiceStore:
         stored = gtids.intersect(state.executed).subtract(state.purged).subtract(state.accepted_lost_gtids)
         if stored and state.choice is not None and await are_stored_transactions_harmless(self._relay, stored):
             await self.update_source_choice(partial(_add_harmless, stored))
-        if gtids and self.can_waive and (gtids := select_waivable_gtids(state, gtids)):
+        if gtids and (gtids := select_waivable_gtids(state, gtids)):
             waiver = AcceptGap(channel=state.channel, gtids=gtids.encode(), waives=True)
             await propose_and_wait_until_applied(self._node, Command(accept_gap=waiver))
             _log.warning("readers go on without errant transactions", gtids=str(gtids))
             known = gtids.intersect(harmless or GtidSet())
-            if known and state.choice is not None and self.lowest_version() >= MIN_VERSION_FOR_HARMLESS_GTIDS:
+            if known and state.choice is not None:
                 await self.update_source_choice(partial(_add_harmless, known))
-
-    def mark_source_choice_used(self) -> None:
-        """Note that replication from the selected source has started, so that it no longer counts as newly selected.
-
-        This affects only a choice kept in memory. A choice in the Raft log is updated when the session's log entry is
-        applied.
-        """
-        if self._choice is not None:
-            self._choice[0].is_new = False
-
-    def forget_memory_only_source_choice(self) -> None:
-        """Forget the selected source if it is recorded only in memory, because another node may have been the leader
-        meanwhile.
-        """
-        self._choice = None
 
     # The following methods read and change the records of servers whose transactions have diverged from the relay's.
 
     def differing(self) -> dict[str, HistoryDiffers]:
         """Return the records of the servers whose transactions have diverged from the relay's, by server UUID."""
-        logged = self._relay.state.differing.records()
-        return self._differing | {record.source_uuid: record for record in logged}
+        return {record.source_uuid: record for record in self._relay.state.differing.records()}
 
     async def record_divergence(self, differs: HistoryDiffers) -> None:
         """Record in the Raft log that a server's transactions have diverged from the relay's. The record is needed
         because the server may later purge the binlog files that prove the divergence.
         """
-        if self._relay.state.differing.get_divergence(differs.source_uuid) is not None:
-            return
-        if self.lowest_version() < version_needed(Command(history_differs=differs)):
-            self._differing[differs.source_uuid] = differs
-            return
-        await self._propose(differs)
+        if self._relay.state.differing.get_divergence(differs.source_uuid) is None:
+            await self._propose(differs)
 
     async def settle(self, source_uuid: str) -> None:
         """Delete the record that the server `source_uuid` has transactions that diverge from the relay's, after an
         operator has resolved the divergence.
         """
-        self._differing.pop(source_uuid.lower(), None)
         if self._relay.state.differing.get_divergence(source_uuid) is not None:
             await self._propose(HistoryDiffers(source_uuid=source_uuid.lower(), settled=True))
 
@@ -425,9 +331,3 @@ class SourceChoiceStore:
         command = Command(history_differs=differs)
         command.history_differs.channel = self._relay.state.channel
         await propose_and_wait_until_applied(self._node, command)
-
-    def forget_memory_only_divergences(self) -> None:
-        """Forget the divergences between servers and the relay that are known only in memory and not in the Raft log,
-        so that those servers are compared again after a configuration change.
-        """
-        self._differing.clear()

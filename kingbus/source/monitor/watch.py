@@ -49,7 +49,6 @@ from kingbus.source.monitor.pace import needs_close_polls
 from kingbus.source.monitor.retention import WatchedFile, choose_watched_file, get_measure_of
 from kingbus.source.monitor.stalls import are_commits_stuck_on_semi_sync
 from kingbus.state.by_position import settings_for_next_connection
-from kingbus.state.command import version_needed
 from kingbus.state.gaps import has_older_transactions
 from kingbus.state.secure_transport import inherit_secure_transport
 
@@ -110,7 +109,6 @@ class SourceSettingsWatcher:
         relay: ChannelBinlogReader,
         session: int,
         info: SourceInfo,
-        lowest_version: Callable[[], int],
         changed: Callable[[SourceSettings], None],
         pulsed: Callable[[SourcePollResult], Awaitable[None]],
         asked: Callable[[], int],
@@ -143,7 +141,6 @@ class SourceSettingsWatcher:
         `_had` holds the corresponding GTID set.
         """
         self._checks_at = 0.0
-        self._lowest_version = lowest_version
         self._changed = changed
         self._pulsed = pulsed
         self._asked = asked
@@ -438,7 +435,5 @@ class SourceSettingsWatcher:
                 gtid_mode=settings.gtid_mode,
             )
         )
-        if self._lowest_version() < version_needed(command):
-            return
         await propose_and_wait_until_applied(self._node, command)
         _log.info("the source's settings changed", gtid_mode=settings.gtid_mode)

@@ -4,7 +4,6 @@ This module also tracks whether the relay is caught up with the source, because 
 to the time of the commit.
 """
 
-import math
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
@@ -23,10 +22,6 @@ allows for timestamps being rounded down to whole seconds.
 CLOCK_JUMP_THRESHOLD_SECONDS: Final = 5.0
 """The jump in the age of binlog events that is attributed to a changed clock, because real replication lag grows
 gradually.
-"""
-NODE_VERSION_CHECK_SECONDS: Final = 0.1
-"""How often the low-latency code path for small transactions checks whether every node's kingbus version can read the
-time of receipt in a Raft log entry.
 """
 
 
@@ -62,23 +57,12 @@ class TimestampedIngestStream(BinlogStreamParser):
     """A parser for the source's binlog stream that stamps each batch of events with the time at which the relay
     received it.
 
-    `clock` returns the Unix time, and the source's clock is `clock_difference` seconds ahead of it. The time is stored
-    only while `is_understood` reports that every node's kingbus version knows this field of the Raft log.
+    `clock` returns the Unix time, and the source's clock is `clock_difference` seconds ahead of it.
     """
 
-    def __init__(
-        self,
-        *arguments: Any,
-        clock: Callable[[], float],
-        is_understood: Callable[[], bool],
-        clock_difference: float,
-        **options: Any,
-    ) -> None:
+    def __init__(self, *arguments: Any, clock: Callable[[], float], clock_difference: float, **options: Any) -> None:
         super().__init__(*arguments, **options)
         self._clock = clock
-        self._is_understood = is_understood
-        self._is_dated = False
-        self._asked_at = -math.inf
         self._catching_up = CaughtUpTracker(clock_difference)
         self._heartbeats_noted = 0
 
@@ -88,13 +72,13 @@ class TimestampedIngestStream(BinlogStreamParser):
         """
         batches = super().take(idle=idle)
         if batches:
-            self._stamp_receive_time(batches, self._receive_timestamp_or_zero())
+            self._stamp_receive_time(batches, self._clock())
             # A heartbeat that was read together with binlog events may have waited in the socket for a long time, so do
             # not take it as proof that the relay is caught up.
             self._heartbeats_noted = self.idle_heartbeat_count
         elif idle and self.idle_heartbeat_count > self._heartbeats_noted:
             self._heartbeats_noted = self.idle_heartbeat_count
-            self._catching_up.record_source_heartbeat(self._receive_timestamp_or_zero())
+            self._catching_up.record_source_heartbeat(self._clock())
         return batches
 
     def parse_on_fast_path(
@@ -105,18 +89,8 @@ class TimestampedIngestStream(BinlogStreamParser):
         """
         batch = super().parse_on_fast_path(data, semi_sync, unasked_bytes_max)
         if batch is not None and batch.consumed_bytes:
-            now = self._clock()
-            if not 0 <= now - self._asked_at < NODE_VERSION_CHECK_SECONDS:
-                self._is_dated, self._asked_at = self._is_understood(), now
-            self._stamp_receive_time((batch,), now if self._is_dated else 0)
+            self._stamp_receive_time((batch,), self._clock())
         return batch
-
-    def _receive_timestamp_or_zero(self) -> float:
-        """Return the Unix time to store as a batch's time of receipt, or 0 while any node runs a version that does not
-        know that field of the Raft log entry.
-        """
-        self._is_dated, self._asked_at = self._is_understood(), self._clock()
-        return self._asked_at if self._is_dated else 0
 
     def _stamp_receive_time(self, batches: Sequence[IngestedBatch], now: float) -> None:
         is_caught_up = self._catching_up.is_caught_up(now)

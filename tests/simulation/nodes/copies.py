@@ -10,7 +10,7 @@ from kingbus.daemon.copy.donating import DataFileDonorService
 from kingbus.daemon.copy.recipient import Recipient
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.raft.types import Entry
-from kingbus.state.command import MIN_VERSION_FOR_SEGMENT_COPY, head_bytes
+from kingbus.state.command import head_bytes
 from kingbus.storage.log import RaftLogStore
 from kingbus.storage.packing import SegmentPacker
 from kingbus.storage.state_store import StateStore
@@ -42,7 +42,6 @@ class Copies:
             member.disk.path,
             **parts,
             database=database,
-            lowest_version=lambda: MIN_VERSION_FOR_SEGMENT_COPY,
             are_commits_waiting=lambda: True,
         )
         recipient = Recipient(

@@ -4,7 +4,6 @@ from kingbus.archive.archived_file import ArchivedFile
 from kingbus.archive.backup_mirror import BackupListArchiver
 from kingbus.archive.cleanup import ArchiveCleaner
 from kingbus.archive.keep_policy import RetentionLimits
-from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX
 from tests.support.archive.files import archived
 from tests.support.archived_node import ArchivedNode
 from tests.support.relay_node import run_inline
@@ -32,13 +31,11 @@ class Kept:
     def __init__(self, node: ArchivedNode, keep: RetentionLimits) -> None:
         self.node = node
         self.read: set[str] | None = set()
-        self.version = COMMAND_FORMAT_VERSION_MAX
         self.mirror = BackupListArchiver(
             log=node.node.relay,
             store=node.store,
             runner=run_inline,
             leads=lambda: node.leads,
-            lowest_version=lambda: self.version,
         )
         self.keeper = ArchiveCleaner(
             log=node.node.relay,

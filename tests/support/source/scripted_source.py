@@ -129,7 +129,7 @@ async def serving(source: ScriptedSource) -> AsyncIterator[ScriptedSource]:
 
 
 class Pull:
-    def __init__(self, *, is_full=lambda: False, attached=tuple, attached_now=None, lowest_version=2, channel_name=""):
+    def __init__(self, *, is_full=lambda: False, attached=tuple, attached_now=None, channel_name=""):
         self.node = SoloNode()
         self.key = ClusterKeyring.generate_random_key()
         self.identity = ClusterServerIdentity(1234, lambda: self.node.state)
@@ -141,7 +141,6 @@ class Pull:
             is_full=is_full,
             attached=attached,
             attached_now=attached_now,
-            lowest_version=lambda: lowest_version,
             changed=lambda: self.node.changed,
             random=random.Random(1),
             timings=SHORT,
@@ -191,14 +190,13 @@ async def pulling(source: ScriptedSource, *more: str, **options) -> AsyncIterato
     is_full = options.pop("is_full", lambda: False)
     attached = options.pop("attached", tuple)
     attached_now = options.pop("attached_now", None)
-    lowest_version = options.pop("lowest_version", 2)
+    options.pop("lowest_version", None)
     channel_name = options.pop("channel_name", "")
     async with serving(source):
         pull = Pull(
             is_full=is_full,
             attached=attached,
             attached_now=attached_now,
-            lowest_version=lowest_version,
             channel_name=channel_name,
         )
         pull.node.lead()

@@ -4,7 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.archive.backup_lists import PLACEHOLDER_BACKUP_NAME, BackupList, find_backup_list_keys
+from kingbus.archive.backup_lists import (
+    PLACEHOLDER_BACKUP_NAME,
+    BackupList,
+    find_backup_list_keys,
+    next_backup_list_key,
+)
 from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
 from kingbus.archive.restore_plan import RestorePlan, plan_restore
 from kingbus.archive.verify import find_catalogue_faults
@@ -103,10 +108,13 @@ async def test_a_restore_marks_backups_as_unknown_if_the_list_is_missing_stale_o
     kept = await kept_archive()
     note(kept, "monthly")
     assert set(planned(kept).registered_backups) == {PLACEHOLDER_BACKUP_NAME}
-    newest, kept.version = kept.version, 10
-    await kept.mirror.sync_list_if_due()
+    stale = BackupList(
+        backups_by_name=kept.node.node.relay.state.backups,
+        writer_cluster_identity=kept.node.node.relay.state.drawn_identity,
+        all_members_update_list=False,
+    )
+    kept.node.store.put(next_backup_list_key([]), stale.encode())
     assert set(planned(kept).registered_backups) == {PLACEHOLDER_BACKUP_NAME, "monthly"}
-    kept.version = newest
     await kept.mirror.sync_list_if_due()
     assert set(planned(kept).registered_backups) == {"monthly"}
     objects, (key,) = kept.node.store.objects, find_backup_list_keys(kept.node.store)

@@ -13,7 +13,6 @@ from kingbus.binlog.errors import (
     FatalSourceErrorPacket,
     FirstEventsReceivedError,
     FragmentedRowsError,
-    GtidSequenceOutOfOrderError,
     InconsistentTransactionError,
     MalformedEventError,
     MalformedStreamError,
@@ -466,13 +465,11 @@ def following(listed):
 
 
 def test_decreasing_sequence_numbers_and_purged_transactions_are_refused():
-    """Numbers that do not rise for one server, or for members that are too old, and what the source purged."""
+    """Numbers that do not rise for one server, and what the source purged."""
     file = MariaDBFile().begin().insert(5).insert(6, server=2).insert(4)
     with pytest.raises(InconsistentTransactionError, match="0-1-4 after 0-1-5"):
         ingest(fresh(), file.sent_from(4))
     file = MariaDBFile().begin().insert(5, server=1).insert(4, server=2)
-    with pytest.raises(GtidSequenceOutOfOrderError, match="0-2-4 after sequence number 5"):
-        ingest(fresh(allows_out_of_order_sequences=False), file.sent_from(4))
     with pytest.raises(PurgedTransactionsError, match="0-2-4"):
         ingest(fresh(), [*list(file.sent_from(4))[:-5], *following([(0, 1, 5), (0, 2, 4)])])
     assert ingest(fresh(), [*file.sent_from(4), *following([(0, 1, 5), (0, 2, 4)])])

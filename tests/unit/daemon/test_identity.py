@@ -7,9 +7,8 @@ import pytest
 import trio
 
 from kingbus.daemon import identity
-from kingbus.daemon.identity import UNNUMBERED_LOG_ID, URGENT_VERSIONS_WAIT_SECONDS_MAX, LogId, ServerIdentityGenerator
-from kingbus.pb.command_pb2 import ClusterKey, Command, DrawnIdentity, MemberAttributes
-from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX, MIN_VERSION_FOR_CLUSTER_IDENTITY
+from kingbus.daemon.identity import UNNUMBERED_LOG_ID, LogId, ServerIdentityGenerator
+from kingbus.pb.command_pb2 import ClusterKey, Command, DrawnIdentity
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.directory import DataDirectory, NodeIdentity
 from tests.support.memory_node import run_in_thread
@@ -19,46 +18,21 @@ from tests.support.relay_node import RelayNode
 DRAWN = Command(drawn_identity=DrawnIdentity(number=7))
 
 
-def leader_of(
-    state: RelayState, monkeypatch: pytest.MonkeyPatch, *versions: int, agreed: int = 0
-) -> ServerIdentityGenerator:
-    """Of three members; the first ones have announced these versions."""
-
+def leader_of(state: RelayState, monkeypatch: pytest.MonkeyPatch, *, agreed: int = 0) -> ServerIdentityGenerator:
     async def propose(_node: object, cluster: RelayState, command: Command) -> None:
         assert cluster.apply(cluster.index + 1, command).is_accepted
 
     monkeypatch.setattr(identity, "propose", propose)
-    for member, version in enumerate(versions):
-        state.members[member] = MemberAttributes(member_id=member, command_version=version)
-    members = [SimpleNamespace(id=each) for each in range(3)]
-    node: Any = SimpleNamespace(leadership=SimpleNamespace(is_ready=True), cluster=members)
+    node: Any = SimpleNamespace(leadership=SimpleNamespace(is_ready=True))
     return ServerIdentityGenerator(node, SimpleNamespace(state=state, changed=trio.Event()), agreed=agreed)
 
 
 async def test_each_new_cluster_generates_its_own_random_identity(monkeypatch: pytest.MonkeyPatch) -> None:
     states = RelayState(), RelayState()
     for state in states:
-        draw = leader_of(state, monkeypatch, *[COMMAND_FORMAT_VERSION_MAX] * 3)
+        draw = leader_of(state, monkeypatch)
         assert await draw.step() and await draw.step() and await draw.wait()
     assert len({0, *(state.drawn_identity for state in states)}) == 3
-
-
-async def test_generating_the_cluster_identity_waits_briefly_for_a_late_member(
-    monkeypatch: pytest.MonkeyPatch, autojump_clock: object
-) -> None:
-    """It may be too old for a drawn identity; then the cluster has none."""
-    for is_old in (True, False):
-        state = RelayState()
-        draw = leader_of(state, monkeypatch, COMMAND_FORMAT_VERSION_MAX, COMMAND_FORMAT_VERSION_MAX)
-        assert not await draw.step(needs_key=True)
-        await trio.sleep(URGENT_VERSIONS_WAIT_SECONDS_MAX)
-        assert not await draw.step()
-        if is_old:
-            state.members[2] = MemberAttributes(command_version=MIN_VERSION_FOR_CLUSTER_IDENTITY - 1)
-        else:
-            assert await draw.step(needs_key=True)
-        assert await draw.step()
-        assert bool(state.drawn_identity) != is_old
 
 
 def test_cluster_server_id_and_uuid_are_never_replaced_once_possibly_in_use() -> None:
@@ -71,12 +45,11 @@ def test_cluster_server_id_and_uuid_are_never_replaced_once_possibly_in_use() ->
         state = node.relay.state
         assert not state.apply(state.index + 1, DRAWN).is_accepted
         assert RelayState.from_record(state.to_record()).drawn_identity == number
-    assert drawn.relay.state.to_record().version == MIN_VERSION_FOR_CLUSTER_IDENTITY
 
 
 async def test_the_first_leader_logs_the_id_on_which_the_founders_agreed(monkeypatch: pytest.MonkeyPatch) -> None:
     state = RelayState()
-    assert await leader_of(state, monkeypatch, *[COMMAND_FORMAT_VERSION_MAX] * 3, agreed=42).step()
+    assert await leader_of(state, monkeypatch, agreed=42).step()
     assert state.drawn_identity == 42
 
 

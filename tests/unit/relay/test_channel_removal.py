@@ -7,7 +7,7 @@ import trio
 import trio.testing
 
 from kingbus.pb.command_pb2 import Channel, Command, ServerConfig, User, UserChanges
-from kingbus.state.command import decode_command, encode_command
+from kingbus.state.command import encode_command
 from kingbus.state.configuration import REMOVED_CHANNEL_NAMES_MAX, REPLICATION_CHANNELS_MAX
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.state_store import StateStore
@@ -113,15 +113,11 @@ def test_removed_channels_do_not_count_towards_the_channel_limit() -> None:
     assert len(node.machine.named) == REPLICATION_CHANNELS_MAX
 
 
-def test_channel_removal_raises_the_command_and_state_format_version_to_8() -> None:
-    """Both have version 8; before the first removal nothing has."""
+def test_channel_removal_survives_in_the_saved_state() -> None:
     node = RelayNode()
     add_channel(node, "one")
-    assert node.relay.state.to_record().version == 3
     remove_channel(node, "one")
-    assert decode_command(node.log.entries[-1].data)[0].version == 8
     record = node.relay.state.to_record()
-    assert record.version == 8
     assert RelayState.from_record(record).digest() == node.relay.state.digest()
 
 

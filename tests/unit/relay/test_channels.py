@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from kingbus.pb.command_pb2 import Channel, Command, MemberAttributes, Purge, ServerConfig
 from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.command import decode_command, encode_command
+from kingbus.state.command import decode_command
 from kingbus.state.configuration import REPLICATION_CHANNELS_MAX
 from kingbus.state.relay_state import RelayState
 from kingbus.storage.state_store import StateStore
@@ -158,20 +158,6 @@ def test_the_number_of_channels_is_limited() -> None:
         add_channel(node, f"c{number}")
     node.command(Command(channel=Channel(number=REPLICATION_CHANNELS_MAX + 1, name="more")))
     assert len(node.relay.state.channels) == len(node.machine.named) == REPLICATION_CHANNELS_MAX
-
-
-def test_channel_commands_and_state_records_require_format_version_3() -> None:
-    """Both have version 3, and what was written without channels has the same version as before."""
-    node = RelayNode()
-    node.hold(binlog(1, range(1, 3)))
-    assert node.relay.state.to_record().version == 1
-    assert all(decode_command(entry.data)[0].version == 1 for entry in node.log.entries)
-    before = len(node.log.entries)
-    add_channel(node, "one").hold(binlog(1, range(1, 3)))
-    cut(node)  # the default channel, which only gives way to others
-    assert all(decode_command(entry.data)[0].version == 3 for entry in node.log.entries[before:])
-    assert node.relay.state.to_record().version == 3
-    assert node.machine.channels[1].state.to_record().version == 3
 
 
 # -- the cut --------------------------------------------------------------------------------------
@@ -452,9 +438,3 @@ async def test_member_restored_from_a_snapshot_has_the_same_state_in_every_chann
     assert [each.index for each in await rows.read_rows(0, 100)] == [
         each.index for each in await one.relay.read_rows(0, 100)
     ]
-
-
-def test_an_encoded_command_carries_the_version_its_channel_requires() -> None:
-    """`encode` sets it, so callers need not think of it."""
-    data = encode_command(Command(channel=Channel(number=1, name="one")))
-    assert decode_command(data)[0].version == 3

@@ -20,7 +20,6 @@ from kingbus.replicas.dump.request import DumpRequest
 from kingbus.replicas.dump.source_reports import SourceReportCache, SourceStateReport
 from kingbus.state import ahead_readers, suspects
 from kingbus.state.choice import copy_with_next_revision
-from kingbus.state.command import MIN_VERSION_FOR_AHEAD_READERS, version_needed
 from tests.support.relay_logs import UUID_A, BinlogFile, Cutter, gtids, session_command
 from tests.support.relay_node import RelayNode, by_gtid, by_position
 
@@ -35,8 +34,8 @@ SILENT = SourceStateReport(clock=NOW)
 class Scene:
     """A relay with `a:1-2`. It stands in for Raft, and for the leader's report on the source."""
 
-    def __init__(self, told: SourceStateReport = LACKS_THEM, version: int = MIN_VERSION_FOR_AHEAD_READERS) -> None:
-        self.told, self.version = told, version
+    def __init__(self, told: SourceStateReport = LACKS_THEM) -> None:
+        self.told = told
         self.node, file = RelayNode(), BinlogFile("binlog.000001", UUID_A, gtids(""))
         for number in (1, 2):
             file.transaction(number)
@@ -49,9 +48,6 @@ class Scene:
     @property
     def choice(self) -> SourceChoice:
         return self.node.relay.state.choice
-
-    def lowest_version(self) -> int:
-        return self.version
 
     async def update_source_choice(self, change: Callable[[SourceChoice], None]) -> None:
         change(choice := copy_with_next_revision(self.choice))
@@ -246,14 +242,6 @@ async def test_a_replica_tries_again_until_its_refusal_is_recorded_unless_the_le
     scene = Scene()
     scene.gate = AheadReaderGate(scene.node.relay, LeaderAheadReaders(forward, scene.catch_up, ""))
     assert await scene.connect(ahead("gtid", SERVER)) == code
-
-
-async def test_nothing_is_recorded_while_a_member_is_too_old(autojump_clock: object) -> None:
-    scene = Scene(version=MIN_VERSION_FOR_AHEAD_READERS - 1)
-    assert await scene.connect(ahead("gtid", SERVER)) == 1236
-    assert not scene.choice.ahead
-    with_record = SourceChoice(ahead=[AheadReader(name=IDENTITY)])
-    assert version_needed(Command(source_choice=with_record)) == MIN_VERSION_FOR_AHEAD_READERS
 
 
 async def test_retries_write_nothing_more(autojump_clock: object) -> None:

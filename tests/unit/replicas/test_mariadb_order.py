@@ -13,13 +13,12 @@ from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb import MariaDBGtid
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, make_domain_server_key
-from kingbus.pb.command_pb2 import AcceptGap, Command, MemberAttributes, ReceiverSession, SourceChoice
+from kingbus.pb.command_pb2 import AcceptGap, Command, ReceiverSession, SourceChoice
 from kingbus.recovery.plan import RecoveryPlanError, plan_recovery
 from kingbus.relay.gtid_position import find_gtid_position_before
 from kingbus.search.stop_position import RecoveryStopPointNotFoundError, find_recovery_stop_position
 from kingbus.servers.wire.commands import mariadb_start_gtid_position, to_gtid_resume_point
 from kingbus.state.backups import RegisteredBackup
-from kingbus.state.command import MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS, decode_command
 from tests.support.archive.restore import Restored, planned
 from tests.support.archive.stray_transactions import dumps_of
 from tests.support.archived_node import ArchivedNode
@@ -189,18 +188,6 @@ async def test_mariadb_recovery_cannot_end_at_an_out_of_order_gtid(batch_bytes: 
     end = await find_recovery_stop_position(log, before=GtidSet.parse("0-1-2"))
     with pytest.raises(RecoveryPlanError, match="after that end"):
         plan_recovery(log.state, GtidSet.parse("0-1-2"), end)
-
-
-def test_only_out_of_order_mariadb_gtids_require_the_newer_raft_command_version() -> None:
-    """A log whose numbers rise is stored as ever, also with several servers."""
-    rising, fallen = (holding(*files_of((0, 1, 1), (0, 2, 2), (0, 1, last))) for last in (3, 2))
-    for node, is_new in ((rising, False), (fallen, True)):
-        needed = max(decode_command(entry.data)[0].version for entry in node.log.entries)
-        assert (needed >= MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS) == is_new
-        assert (node.relay.state.to_record().version >= MIN_VERSION_FOR_OUT_OF_ORDER_GTIDS) == is_new
-    assert rising.relay.state.get_replication_resume_position().allows_out_of_order_sequences
-    rising.command(Command(member_attributes=MemberAttributes(member_id=2, command_version=10)))
-    assert not rising.relay.state.get_replication_resume_position().allows_out_of_order_sequences
 
 
 async def test_gtids_discarded_at_failover_are_omitted_from_the_position_sent_to_the_source() -> None:

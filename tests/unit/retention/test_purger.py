@@ -12,7 +12,6 @@ from kingbus.pb.command_pb2 import Command, LogEnd, MemberAttributes, User, User
 from kingbus.retention.departures import ReplicaDisconnect
 from kingbus.retention.purger import UnknownBinlogFileError
 from kingbus.retention.replica_tracker import ReplicaStillAttachedError, UnknownReplicaError
-from kingbus.state.command import MIN_VERSION_FOR_FILE_NAME_RANGES
 from kingbus.state.contents import UNCOMPACTED_FILE_NAMES_MAX
 from kingbus.state.retention import OldestBinlogNeededByReplica, RetentionPolicy
 from tests.support.relay.purger import Answer, Rig, look, running
@@ -37,18 +36,12 @@ async def test_leader_purges_binlogs_that_exceed_the_disk_quota(autojump_clock) 
         assert len(rig.node.held.log.entries) == before
 
 
-async def test_binlog_name_list_is_compacted_only_once_all_members_support_it(autojump_clock) -> None:
-    """A member that is older, or has not announced its version, would stop at the command."""
+async def test_binlog_name_list_is_compacted_once_when_it_is_long(autojump_clock) -> None:
     rig = Rig(others=(SECOND,))
     rig.members.says(SECOND)
     for number in range(UNCOMPACTED_FILE_NAMES_MAX):
         rig.node.state.names_used.add(f"other.{number:06}", 1)
     async with running(rig):
-        for version in (MIN_VERSION_FOR_FILE_NAME_RANGES - 1, MIN_VERSION_FOR_FILE_NAME_RANGES):
-            await look()
-            assert not rig.node.state.packs_names
-            attributes = MemberAttributes(member_id=SECOND, command_version=version)
-            rig.node.held.command(Command(member_attributes=attributes))
         await look()
         assert rig.node.state.packs_names
         entries = len(rig.node.held.log.entries)

@@ -5,10 +5,9 @@ from pydantic import ValidationError
 
 from kingbus.admin.api import schema
 from kingbus.inputs.logins import choose_aws_region
-from kingbus.pb.command_pb2 import Command, SourceAccount, SourceConfig, TlsOptions, User, UserChanges
+from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
 from kingbus.servers.login_tokens import require_tls_for_token
 from kingbus.servers.session_plan import describe_invalid_source_config
-from kingbus.state.command import MIN_VERSION_FOR_LOGIN_TOKENS, version_needed
 
 HOST = "shop.c1a2b3.eu-west-1.rds.amazonaws.com"
 
@@ -39,18 +38,6 @@ def test_a_bad_or_contradicting_region_is_refused(named: str) -> None:
 @pytest.mark.parametrize(("mode", "used"), [("", "required"), ("preferred", "required"), ("verify-ca", "verify-ca")])
 def test_a_token_needs_tls(mode: str, used: str) -> None:
     assert require_tls_for_token(TlsOptions(mode=mode, cert="c")) == TlsOptions(mode=used, cert="c")
-
-
-@pytest.mark.parametrize(
-    "command",
-    [
-        Command(source_config=SourceConfig(login="aws-iam", trial="t")),
-        Command(source_config=SourceConfig(aws_region="eu-west-1")),
-        Command(user_changes=UserChanges(users=[User(tables=["a*.b"], queries=SourceAccount(login="aws-iam"))])),
-    ],
-)
-def test_older_members_cannot_ignore_the_setting(command: Command) -> None:
-    assert version_needed(command) == MIN_VERSION_FOR_LOGIN_TOKENS
 
 
 @pytest.mark.parametrize(

@@ -12,13 +12,12 @@ from kingbus.admin.api.errors import BadRequestError
 from kingbus.admin.api.validation import validated
 from kingbus.config.credentials import read_credentials
 from kingbus.inputs.addresses import Address
-from kingbus.pb.command_pb2 import Command, SourceAccount, SourceConfig, TlsOptions, User
+from kingbus.pb.command_pb2 import TlsOptions
 from kingbus.security.login_files import read_login_file
 from kingbus.security.secrets import ClusterKeyring, Secret, SecretError, read_secret_file, read_token_file
 from kingbus.servers.client import open_mysql_connection
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceLoginError, SourceRefusedError
-from kingbus.state.command import MIN_VERSION_FOR_LONG_PASSWORDS, min_format_version_for_user, version_needed
 from tests.support.password_collector import WAYS, PasswordCollector
 
 LONGEST = "0123456789abcdef" * 1024
@@ -106,11 +105,8 @@ def test_the_relays_own_users_keep_their_limit() -> None:
         validated(schema.StartServer, {"addr": "127.0.0.1:3390", "user": "u", "password": "x" * 257})
 
 
-@pytest.mark.parametrize(("size", "is_new"), [(4096, False), (4097, True), (len(LONGEST), True)])
-def test_password_that_an_older_leader_cannot_encrypt_anew_needs_upgraded_members(size: int, is_new: bool) -> None:
+@pytest.mark.parametrize("size", [4096, 4097, len(LONGEST)])
+def test_a_long_password_can_be_encrypted_and_opened(size: int) -> None:
     key = ClusterKeyring.generate_random_key()
     sealed = key.encrypt_text(LONGEST[:size], "test")
     assert key.open(sealed, "test") == LONGEST[:size]
-    of_source = version_needed(Command(source_config=SourceConfig(password=sealed)))
-    of_user = min_format_version_for_user(User(queries=SourceAccount(password=sealed)))
-    assert [each >= MIN_VERSION_FOR_LONG_PASSWORDS for each in (of_source, of_user)] == [is_new, is_new]

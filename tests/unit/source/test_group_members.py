@@ -36,7 +36,7 @@ async def pulling_from_a_group() -> AsyncIterator[tuple[Pull, ScriptedSource, Sc
     """A receiver that pulls from the first member and knows nothing but its address; and both."""
     file = one_file()
     first, other = (source_of(file, executed=f"{A_TEXT}:1-2") for _ in range(2))
-    async with serving(other), pulling(first, lowest_version=4) as pull:
+    async with serving(other), pulling(first) as pull:
         for each in (first, other):
             see(each, [first, other])
         await pull.until_whole(file)

@@ -2,10 +2,9 @@
 
 from dataclasses import replace
 
-import pytest
 import trio
 
-from kingbus.pb.command_pb2 import MemberAttributes, SourceChoice, SourceConfig
+from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.servers.semi_sync import SemiSyncState
 from kingbus.servers.server_info import SourcePollResult
 from kingbus.source.keeper import (
@@ -22,12 +21,10 @@ OFF = replace(ON, settings={"enabled": "OFF"})
 USED = SemiSyncAckPosition(source_waits_for_acks=True, file="bin.1", position=4)
 
 
-@pytest.mark.parametrize("version", [12, 13])
-async def test_semi_sync_safety_changes_are_written_to_raft_only_if_all_members_support_it(version, autojump_clock):
-    """Each entry is a change of the answer, and an older member gets none."""
+async def test_semi_sync_safety_changes_are_written_to_raft(autojump_clock):
+    """Each entry is a change of the answer."""
     pair = Pair()
     state, receiver = pair.shared.state, pair.n1.receiver
-    state.members[pair.n2.node.id] = MemberAttributes(command_version=version)
     await receiver.records.store_source_choice(SourceChoice(address="a:1"))
     facts = ReplicationSessionSnapshot(address="a:1")
     keeper = CommitSafetyRecorder(receiver.records, CONFIG, facts=lambda: facts, clock=lambda: 0, is_on=True)
@@ -61,12 +58,10 @@ async def test_semi_sync_safety_changes_are_written_to_raft_only_if_all_members_
         )
         await keeper.record_latest_poll()
         found.append(logged())
-    is_kept = version == 13
-    assert found == [wanted if is_kept else "" for _, _, wanted in story]
-    assert state.choice.number == 1 + 7 * is_kept
+    assert found == [wanted for _, _, wanted in story]
+    assert state.choice.number == 8
 
     restarted = replace(receiver.info, has_semi_sync=True, semi_sync=False)
     await record_semi_sync_off_at_start(receiver.records, CONFIG, restarted)
-    assert ("restart" in state.choice.unsafe, logged()) == (is_kept, "unsafe" if is_kept else "")
+    assert ("restart" in state.choice.unsafe, logged()) == (True, "unsafe")
     await record_commit_loss_risk_after_error(receiver.records)
-    assert (state.to_record().version == 13) == is_kept

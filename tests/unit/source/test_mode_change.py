@@ -6,7 +6,6 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig, SourceSettings
 from kingbus.source.choice.mode_change import Mark, plan_change
 from kingbus.state.by_position import gtids_by_position
-from kingbus.state.command import version_needed
 from tests.support.relay_logs import Cutter, packets_of
 from tests.support.relay_node import RelayNode
 from tests.support.replicas.histories import Server, Transaction
@@ -66,7 +65,6 @@ def test_change_waives_and_gives_up_gtids_and_allows_no_later_session_by_positio
     state = node.relay.state
     change = plan_change(state, mark("o:1,s:4", "s:1-4"), is_at_end=True)
     command = Command(source_settings=SourceSettings(session=state.session, change_to_gtids=change))
-    assert version_needed(command) == version_needed(Command(source_config=state.source_config)) == 20
     node.command(command)
     assert (state.executed, state.waived_gtids) == (gtids("o:1,s:1-4"), gtids("s:1-3"))
     assert state.accepted_lost_gtids == gtids("o:1,s:1-3")

@@ -20,7 +20,6 @@ from kingbus.servers.errors import SourceUnreachableError
 from kingbus.source.stream.dated_stream import TimestampedIngestStream
 from kingbus.source.stream.pipeline import ReplicationSessionEndedError
 from kingbus.source.stream.pump import FAST_PATH_METRICS_INTERVAL_SECONDS, BinlogDumpReader, ReservedDiskSpaceFullError
-from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX, MIN_VERSION_FOR_SKIPPED_RANGES
 from tests.support.events import BinlogFile, frame, query
 from tests.support.solo_node import SoloNode
 
@@ -53,7 +52,7 @@ class Session:
         self.file, self.source = BinlogFile("bin.000001").begin(), theirs
         self.node = SoloNode().lead()
         self.is_full, self.error, self._number = False, None, 1
-        self.scope, self.version = trio.CancelScope(), COMMAND_FORMAT_VERSION_MAX
+        self.scope = trio.CancelScope()
         self.has_headers = self.asks = True
         self.begin_session()
         connection = SourceConnection(None, "source:3306", "repl", 1)
@@ -61,7 +60,6 @@ class Session:
         stream = TimestampedIngestStream(
             self.node.state.get_replication_resume_position(),
             clock=lambda: self.file.time,
-            is_understood=lambda: True,
             clock_difference=0,
         )
         self.pump = BinlogDumpReader(
@@ -75,7 +73,6 @@ class Session:
             full_wait_seconds=5,
             going_on=lambda: None,
             counts=metrics.ReceiverMetrics(),
-            lowest_version=lambda: self.version,
             batch_interval=INTERVAL,
         )
 
@@ -169,15 +166,13 @@ async def test_receiver_metrics_eventually_count_all_received_events(autojump_cl
     assert all(meta.caught_up_time for _, meta, _ in session.node.batches()[1:])
 
 
-@pytest.mark.parametrize("is_mixed", [False, True])
-async def test_heartbeats_advance_the_stored_position_past_transactions_the_source_skipped(autojump_clock, is_mixed):
-    """Once a second heartbeat shows that it is the end, and if all members understand that."""
+async def test_heartbeats_advance_the_stored_position_past_transactions_the_source_skipped(autojump_clock):
+    """Once a second heartbeat shows that it is the end."""
     async with caught_up() as session:
         state, file, start = session.node.state, session.file, session.file.position
-        session.version = MIN_VERSION_FOR_SKIPPED_RANGES - is_mixed
         file.transaction(A, 1, INSERT)
         end = file.position
-        for visible in (start, start if is_mixed else end, start if is_mixed else end):
+        for visible in (start, end, end):
             await session.send(session.packets([file.heartbeat(end)]))
             assert state.visible.position == visible
         assert session.heard().endswith(session.end()) and session.pump.quiet_at is not None

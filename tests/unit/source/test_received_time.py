@@ -6,15 +6,13 @@ from kingbus.source.stream.dated_stream import CaughtUpTracker
 from tests.support.source.scripted_source import A_TEXT, one_file, pulling, source_of
 
 
-@pytest.mark.parametrize(("version", "is_told"), [(3, False), (4, True)])
-async def test_received_time_of_a_batch_is_stored_once_all_members_support_it(version: int, is_told: bool) -> None:
-    """Once every member knows of it: until then all have the state that the oldest makes."""
+async def test_received_time_of_a_batch_is_stored() -> None:
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")
-    async with pulling(source, lowest_version=version) as pull:
+    async with pulling(source) as pull:
         await pull.until_whole(file)
         row = pull.node.state.files[-1]
-        assert (row.first_received > 0) == (row.last_received > 0) == is_told
+        assert row.first_received > 0 and row.last_received > 0
 
 
 def test_a_receiver_is_caught_up_after_a_heartbeat_or_fresh_events() -> None:

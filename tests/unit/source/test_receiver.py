@@ -115,58 +115,44 @@ async def test_receiver_stores_the_sources_events_and_updates_status_and_metrics
         assert (recorded.epoch, recorded.source_version) == (1, "9.7.4-kingbus")
 
 
-@pytest.mark.parametrize(("version", "is_told"), [(1, False), (2, True)])
-async def test_receiver_session_entry_uses_only_fields_that_all_members_support(version: int, is_told: bool) -> None:
-    """A cluster that is upgraded member by member goes on to pull; the rest is told afterwards."""
+async def test_receiver_session_entry_has_the_mode_and_the_variables() -> None:
     file = one_file()
     source = source_of(file, executed=f"{A_TEXT}:1-2")
-    async with pulling(source, lowest_version=version) as pull:
+    async with pulling(source) as pull:
         await pull.until_whole(file)
         recorded = pull.node.state.source
-        assert bool(recorded.mode) == bool(recorded.gtid_mode) == is_told
-        assert bool(recorded.variables) == is_told
+        assert recorded.mode and recorded.gtid_mode and recorded.variables
 
 
-@pytest.mark.parametrize(("version", "is_told"), [(3, False), (4, True)])
-async def test_source_variables_changed_during_a_dump_are_reported(version, is_told, monkeypatch):
+async def test_source_variables_changed_during_a_dump_are_reported(monkeypatch):
     """A new file is the sign: gtid_mode begins one. The dump goes on meanwhile."""
     monkeypatch.setattr(source_watch, "ASK_SECONDS", 600.0)
     monkeypatch.setattr(source_watch, "POLL_SECONDS", 0.01)
     source = source_of(one_file(), executed=f"{A_TEXT}:1-2")
     source.properties.gtid_mode, source.properties.known = ("OFF_PERMISSIVE", {"binlog_format": "MIXED"})
-    async with pulling(source, lowest_version=version, mode="position") as pull:
+    async with pulling(source, mode="position") as pull:
         await pull.until_status("running")
         assert pull.node.state.source.gtid_mode == "OFF_PERMISSIVE"
         source.properties.gtid_mode = "ON_PERMISSIVE"
         source.properties.known = {"binlog_format": "ROW"}
         source.send(*BinlogFile("bin.000002", created=int(time.time()) + 5).begin().sent_from(4))
-        if is_told:
-            await pull.until(lambda: pull.node.state.source.gtid_mode == "ON_PERMISSIVE")
-            assert pull.node.state.source.variables["binlog_format"] == "ROW"
-        else:
-            # Each round of questions begins with a new address: at the second, the first is over.
-            registered = source.server.connections.registered_replicas
-            for port in (3391, 3392):
-                pull.identity.reported = lambda _, port=port: ("relay", port)
-                await pull.until(lambda port=port: port in {each.port for each in registered()})
-            assert pull.node.state.source.gtid_mode == "OFF_PERMISSIVE"
+        await pull.until(lambda: pull.node.state.source.gtid_mode == "ON_PERMISSIVE")
+        assert pull.node.state.source.variables["binlog_format"] == "ROW"
         assert len(source.requests) == 1
 
 
-@pytest.mark.parametrize(("version", "is_told"), [(12, False), (13, True)])
-async def test_incident_event_is_recorded_in_raft_only_if_all_members_support_it(version, is_told, monkeypatch):
+async def test_incident_event_is_recorded_in_raft(monkeypatch):
     monkeypatch.setattr(source_watch, "POLL_SECONDS", 0.01)
     file = one_file().transaction(A, 3, [(EventType.INCIDENT, bytes(3))])
     source = source_of(file, executed=f"{A_TEXT}:1-3")
-    async with pulling(source, lowest_version=version) as pull:
+    async with pulling(source) as pull:
         await pull.until_whole(file)
         monitor, state = pull.receiver._monitor.get_address_monitor(source.address), pull.node.state
         for _ in range(2):  # at the second, what follows from the first is stored
             last = monitor.polls
             await pull.until(lambda last=last: monitor.polls is not last)
-        assert state.choice.incident == (f"{file.name}:{file.position}" if is_told else "")
-        assert (state.to_record().version == 13) == is_told
-        assert ("incident" in [each.code for each in pull.receiver.status().problems]) == is_told
+        assert state.choice.incident == f"{file.name}:{file.position}"
+        assert "incident" in [each.code for each in pull.receiver.status().problems]
 
 
 async def test_a_listener_started_later_is_registered_with_the_source():
@@ -1068,7 +1054,7 @@ async def test_writable_source_with_a_named_channel_is_a_replica_only_if_it_is_a
 async def test_a_silent_member_makes_neither_the_source_a_replica_nor_a_replica_a_primary():
     file, attached, other = one_file(), set(), "00000000-0000-0000-0000-000000000007"
     source = source_of(file, executed=f"{A_TEXT}:1-2")
-    async with pulling(source, attached=lambda: attached, attached_now=trio.sleep_forever, lowest_version=11) as pull:
+    async with pulling(source, attached=lambda: attached, attached_now=trio.sleep_forever) as pull:
         await pull.until_whole(file)
         login = SourceLoginParameters(config=pull.config(source.address), address=source.address)
         connection, info = await pull.receiver.inquiry.connect_and_query_info(login)
@@ -1087,7 +1073,7 @@ async def test_new_leader_keeps_the_current_source_instead_of_the_first_candidat
     first = source_of(file, executed=f"{A_TEXT}:1-2")
     first.properties.gtid_mode = "OFF"
     source = source_of(file, executed=f"{A_TEXT}:1-2")
-    async with serving(first), pulling(source, first.address, lowest_version=11) as pull:
+    async with serving(first), pulling(source, first.address) as pull:
         await pull.until_status("running")
         assert pull.receiver.status().address == source.address
         first.properties.gtid_mode = "ON"

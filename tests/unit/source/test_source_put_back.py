@@ -16,7 +16,7 @@ async def test_receiver_stays_stopped_after_the_source_loses_already_relayed_tra
     """Not until its numbers have passed those held, nor for the next leader."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
-    async with pulling(source, lowest_version=4) as pull:
+    async with pulling(source) as pull:
         await pull.until_whole(file)
         now_has(source, file_of(range(1, 4)), "1-3")
         source.end()
@@ -43,7 +43,7 @@ async def test_gtids_that_the_source_reused_for_other_transactions_are_reported_
     """It was put back to its second transaction, and has written two others before it is asked."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
-    async with pulling(source, lowest_version=4) as pull:
+    async with pulling(source) as pull:
         await pull.until_whole(file)
         put_back = file_of(range(1, 3))
         put_back.time += 600
@@ -60,34 +60,17 @@ async def test_receiver_detects_reset_master_during_a_dump(monkeypatch: pytest.M
     monkeypatch.setattr(watch, "ASK_SECONDS", 0.02)
     file = file_of(ALL)
     source = source_with(file, "1-5")
-    async with pulling(source, lowest_version=4) as pull:
+    async with pulling(source) as pull:
         await pull.until_whole(file)
         now_has(source, file_of(range(1, 4), created=1_800_000_000), "1-3")
         await pull.until_status("error", f"relay received from it: {SOURCE_UUID}:1-5 (")
-
-
-async def test_source_divergence_is_not_written_to_raft_while_a_member_is_too_old() -> None:
-    """The log cannot have it: that member would stop."""
-    file = file_of(ALL)
-    source = source_with(file, "1-5")
-    async with pulling(source, lowest_version=3) as pull:
-        await pull.until_whole(file)
-        now_has(source, file_of(range(1, 4)), "1-3")
-        source.end()
-        await pull.until_status("error", f"{SOURCE_UUID}:4-5")
-        sessions = pull.node.sessions()
-        now_has(source, file_of(range(1, 21), created=1_800_000_000), "1-20")
-        asked = len(source.requests)
-        await pull.until_status("error", f"{SOURCE_UUID}:4-5")
-        assert len(source.requests) == asked
-        assert not pull.node.state.differing and pull.node.sessions() == sessions
 
 
 async def test_a_restored_source_that_reused_old_gtids_is_detected() -> None:
     """By its file of a held name, begun at another time, and then by the transactions."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
-    async with pulling(source, lowest_version=4) as pull:
+    async with pulling(source) as pull:
         await pull.until_whole(file)
         other = file_of(range(3, 21), created=1_800_000_000, before=f"{SOURCE_UUID}:1-2")
         now_has(source, other, "1-20", purged="1-2")
@@ -100,7 +83,7 @@ async def test_gtid_reuse_by_the_source_is_detected_even_if_its_last_transaction
     """In a ring the last stored transaction is the same there, and the source's own are others."""
     file = file_of(ALL).transaction(UUID(OTHER).bytes, 1, DDL)
     source = source_with(file, f"1-5,{OTHER}:1")
-    async with pulling(source, lowest_version=4) as pull:
+    async with pulling(source) as pull:
         await pull.until_whole(file)
         other = file_of(range(3, 21), created=1_800_000_000, before=f"{SOURCE_UUID}:1-2")
         other.time = file.time - 1  # a replica keeps the time of a statement
@@ -115,7 +98,7 @@ async def test_suggested_fixes_for_a_restored_source_include_the_channel_name() 
     """Without its name the commands would be about the default channel's source."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
-    async with pulling(source, lowest_version=4, channel_name="two") as pull:
+    async with pulling(source, channel_name="two") as pull:
         await pull.until_whole(file)
         now_has(source, file_of(range(1, 4)), "1-3")
         source.end()
@@ -127,7 +110,7 @@ async def test_receiver_resumes_once_an_intermediate_replica_refetches_its_lost_
     """What it fetched a second time lies at another place of its binary log."""
     file = file_of(ALL, writer=OTHER)
     source = source_with(file, "1-5", writer=OTHER)
-    async with pulling(source, lowest_version=4) as pull:
+    async with pulling(source) as pull:
         await pull.until_whole(file)
         behind = file_of(range(1, 3), writer=OTHER)
         now_has(source, behind, "1-2", writer=OTHER)
@@ -146,7 +129,7 @@ async def test_restarted_binlog_file_numbering_is_not_treated_as_data_loss() -> 
     """RESET BINARY LOGS AND GTIDS, and then gtid_purged set to what there was."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
-    async with pulling(source, lowest_version=4) as pull:
+    async with pulling(source) as pull:
         await pull.until_whole(file)
         other = file_of(range(6, 8), created=1_800_000_000, before=f"{SOURCE_UUID}:1-5")
         now_has(source, other, "1-7", purged="1-5")
@@ -159,7 +142,7 @@ async def test_source_start_resumes_replication_after_the_lost_data_was_restored
     """Its right data was put back: an operator's start compares, and settles it."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
-    async with pulling(source, lowest_version=4) as pull:
+    async with pulling(source) as pull:
         await pull.until_whole(file)
         now_has(source, file_of(range(1, 4)), "1-3")
         source.end()
@@ -181,7 +164,7 @@ async def test_position_past_the_end_of_the_sources_binlog_triggers_a_history_co
     """The source refuses the position: it is asked for the last transaction, and that decides."""
     file = file_of(ALL)
     source = source_with(file, "1-5")
-    async with pulling(source, lowest_version=4) as pull:
+    async with pulling(source) as pull:
         await pull.until_whole(file)
         other = file if is_same else file_of(range(1, 9), created=1_800_000_000)
         now_has(source, other, "1-5" if is_same else "1-8")

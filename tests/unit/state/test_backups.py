@@ -84,15 +84,6 @@ def test_state_saved_at_the_start_of_a_binlog_includes_the_backups_recorded_so_f
         assert told(whole) == known[first]
 
 
-def test_state_format_version_5_is_required_only_while_backups_are_recorded() -> None:
-    applied = Applied()
-    before = applied.state.to_record().version
-    applied.apply(note("one", "a:1"))
-    assert applied.state.to_record().version == 5
-    applied.apply(forget("one"))
-    assert applied.state.to_record().version == before
-
-
 def test_backup_contains_the_gtids_in_its_gtid_set_or_up_to_its_mariadb_position() -> None:
     """MariaDB's names the last transaction of each domain, from whichever server."""
     backup = backups.RegisteredBackup(gtids("a:1-5"), 1)

@@ -5,27 +5,26 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.pb.command_pb2 import (
-    AcceptGap,
+    ClusterKey,
     Command,
     EventBatch,
     Purge,
+    ReaderStop,
     ReceiverSession,
     ServerConfig,
+    SourceChoice,
     SourceConfig,
-    SourceSettings,
+    User,
     UserChanges,
 )
 from kingbus.state.command import (
     COMMAND_FORMAT_VERSION_MAX,
-    MIN_VERSION_FOR_TABLE_WILDCARDS,
-    MIN_VERSION_FOR_USER_TABLE_FILTER,
+    COMMAND_FORMAT_VERSION_MIN,
     MalformedCommandError,
     UnknownCommandVersionError,
     decode_command,
-    downgrade_session_to_version_1,
     encode_command,
     split_entry_data,
-    version_needed,
 )
 
 
@@ -37,7 +36,7 @@ def test_raft_command_and_its_packets_round_trip_through_encoding(packets: bytes
     command, raw = decode_command(data)
     body, offset = split_entry_data(data)
 
-    assert (command.version, command.event_batch.sequence) == (1, sequence)
+    assert (command.version, command.event_batch.sequence) == (COMMAND_FORMAT_VERSION_MIN, sequence)
     assert bytes(raw) == packets == data[offset:]
     assert Command.FromString(bytes(body)) == command
 
@@ -95,60 +94,30 @@ OLD = [
     Command(source_config=SourceConfig(addresses=["a:1"], mode="gtid", flavor="mysql")),
     Command(receiver_session=ReceiverSession(source_uuid="u", flavor="mysql")),
     Command(server_config=ServerConfig(member_id=1)),
+    Command(user_changes=UserChanges(users=[User(name="u", tables=["a.b*"])])),
 ]
 NEW = [
-    Command(user_changes=UserChanges(dropped=["u"])),
-    Command(accept_gap=AcceptGap(gtids=b"")),
-    Command(source_config=SourceConfig(mode="position")),
-    Command(source_config=SourceConfig(flavor="mariadb")),
-    Command(source_config=SourceConfig(compression="zstd")),
-    Command(receiver_session=ReceiverSession(mode="position")),
-    Command(receiver_session=ReceiverSession(flavor="mariadb")),
-    Command(receiver_session=ReceiverSession(gtid_mode="ON")),
-    Command(receiver_session=ReceiverSession(variables={"binlog_format": "ROW"})),
-]
-
-
-NEWEST = [
-    Command(source_settings=SourceSettings(session=1)),
-    Command(source_settings=SourceSettings(channel=1, session=1)),
-    Command(source_config=SourceConfig(connect_timeout=90)),
+    Command(user_changes=UserChanges(users=[User(name="u"), User(name="v", accepts_cascades=True)])),
+    Command(server_config=ServerConfig(users=[User(accepts_cascades=True)])),
+    Command(receiver_session=ReceiverSession(channel=1, is_encrypted=True)),
+    Command(cluster_key=ClusterKey(serial_prefix=1)),
+    Command(source_choice=SourceChoice(reader_stops=[ReaderStop()])),
 ]
 
 
 @pytest.mark.parametrize(
     ("command", "version"),
-    [(each, 1) for each in OLD] + [(each, 2) for each in NEW] + [(each, 4) for each in NEWEST],
+    [(each, 20) for each in OLD] + [(each, 21) for each in NEW],
     ids=str,
 )
 def test_encoded_raft_command_carries_the_minimum_version_needed_to_read_it(command: Command, version: int) -> None:
     """A member of the previous version reads everything that is not new, and refuses the rest."""
     fresh = Command.FromString(command.SerializeToString())
     assert decode_command(encode_command(fresh))[0].version == version
-    assert (version > 1) == (version_needed(command) > 1)
 
 
-def test_group_replication_role_in_the_source_config_requires_command_version_10() -> None:
-    """As the leader they would ignore it."""
-    assert version_needed(Command(source_config=SourceConfig(follow="primary"))) == 10
-
-
-def test_receiver_session_uses_the_old_command_format_only_in_mysql_gtid_mode() -> None:
-    """Settings that are only shown are left out. A session by position or of MariaDB cannot be reduced."""
-    session = ReceiverSession(source_uuid="u", mode="gtid", gtid_mode="ON", variables={"a": "b"})
-    downgrade_session_to_version_1(session)
-    assert session == ReceiverSession(source_uuid="u")
-    for other in (ReceiverSession(mode="position"), ReceiverSession(flavor="mariadb")):
-        downgrade_session_to_version_1(other)
-        assert version_needed(Command(receiver_session=other)) == 2
-
-
-@pytest.mark.parametrize(("text", "is_new"), [("a.*", False), ("`!a`.`b*`", False), ("a.b*", True), ("!a.b", True)])
-def test_table_filters_need_the_newer_command_version_only_for_wildcards_or_exclusions(text: str, is_new: bool) -> None:
-    of_user, of_choice = Command(), Command()
-    of_user.user_changes.users.add(name="cdc", tables=["x.y", text])
-    of_choice.source_choice.filtered.add(server_uuid="a", tables=["x.y", text])
-    for command in of_user, of_choice:
-        assert version_needed(command) == (
-            MIN_VERSION_FOR_TABLE_WILDCARDS if is_new else MIN_VERSION_FOR_USER_TABLE_FILTER
-        )
+@pytest.mark.parametrize("version", range(1, COMMAND_FORMAT_VERSION_MAX + 1))
+def test_stored_commands_of_every_version_are_decoded(version: int) -> None:
+    command = Command(version=version, purge=Purge(first_index=1))
+    body = command.SerializeToString()
+    assert decode_command(len(body).to_bytes(4, "little") + body)[0] == command

@@ -5,9 +5,7 @@ from uuid import UUID
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.pb.command_pb2 import SourceChoice, SourceCopy
 from kingbus.replicas.dump.request import DumpRequest
-from kingbus.state.command import min_version_for_source_choice
 from kingbus.state.copies import Copy, Losses, find_rest_of_copy, select_needless_gtids
 
 
@@ -48,8 +46,3 @@ def test_backup_of_the_copy_skips_originals_that_a_later_source_has_again() -> N
 def test_further_relay_that_has_only_waived_the_copy_gets_the_originals() -> None:
     request = DumpRequest(kind="gtid", gtid_set=gtids("b:1-3"), replica_uuid=str(UUID(int=1, version=5)))
     assert not request.select_needless_gtids(STATE).overlaps(gtids("a:1-5"))
-
-
-def test_member_of_format_19_is_sent_no_field_that_it_would_drop() -> None:
-    for choice in SourceChoice(copies=[SourceCopy()]), SourceChoice(is_unchecked=True):
-        assert min_version_for_source_choice(choice) == 20

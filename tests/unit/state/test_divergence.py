@@ -42,13 +42,11 @@ def test_resolving_a_source_divergence_does_not_append_to_existing_binlogs() -> 
     assert applied.state.epoch == 2 and not applied.state.is_newest_file_of_current_source
 
 
-def test_source_divergence_survives_serialization_and_raises_the_state_version() -> None:
-    """The stored state contains the difference, in a version that older programs refuse."""
+def test_source_divergence_survives_serialization() -> None:
+    """The stored state contains the difference."""
     applied = held_whole()
-    before = applied.state.to_record().version
     applied.apply(differs())
     record = applied.state.to_record()
-    assert before < record.version == 4
     again = RelayState.from_record(record, applied.file_rows.values())
     assert again.digest() == applied.state.digest()
     told = again.differing.get_divergence(A.upper())

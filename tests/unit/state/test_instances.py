@@ -5,11 +5,6 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.state.choice import REASON_FAILOVER, build_record_for_new_source
-from kingbus.state.command import (
-    MIN_VERSION_FOR_FAILOVER_PRIORITY,
-    MIN_VERSION_FOR_INSTANCE_LIST,
-    min_version_for_source_choice,
-)
 from kingbus.state.instances import (
     DatabaseInstance,
     InvalidInstanceChangeError,
@@ -37,14 +32,10 @@ def roles(choice):
     return {address: each.role for address, each in entries(choice).items()}
 
 
-def test_instance_list_from_an_older_version_is_read_and_stays_backward_compatible():
+def test_instance_list_from_an_older_version_is_read():
     choice = old_choice()
     assert roles(choice) == {"a:1": "source", "b:1": "replica", "c:1": "former-source"}
     assert [each.may_promote for each in entries(choice).values()] == [True, False, True]
-    record_former_source_rejoined(choice, "c")
-    remove_database_instance(choice, "c:1")
-    choice = build_record_for_new_source(choice, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER)
-    assert min_version_for_source_choice(choice) < MIN_VERSION_FOR_INSTANCE_LIST
 
 
 def test_failover_updates_the_source_and_former_source_roles():
@@ -56,7 +47,6 @@ def test_failover_updates_the_source_and_former_source_roles():
     assert entries(choice)["b:1"].tls == {"SSL": "1"}
     record_former_source_rejoined(choice, "a")
     assert entries(choice)["a:1"] == DatabaseInstance(address="a:1", identity="a", may_promote=True)
-    assert min_version_for_source_choice(choice) == MIN_VERSION_FOR_INSTANCE_LIST
 
 
 @pytest.mark.parametrize("found", [{"held": "it may have confirmed them"}, {"is_wiped": True}])
@@ -94,7 +84,6 @@ def test_failover_priority_of_a_server_survives_failover_reseeding_and_rejoin(pr
     before = old_choice()
     assert entries(before)["a:1"].priority == 50
     edit(before, entries(before)["a:1"], {"priority": priority})
-    assert min_version_for_source_choice(before) == MIN_VERSION_FOR_FAILOVER_PRIORITY
     choice = build_record_for_new_source(before, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER)
     record_roles_after_source_change(before, choice)
     record_former_source_rejoined(choice, "a")
@@ -102,4 +91,4 @@ def test_failover_priority_of_a_server_survives_failover_reseeding_and_rejoin(pr
     edit(choice, entries(choice)["a:1"], {"role": "replica", "identity": "new"})
     assert entries(choice)["a:1"].priority == priority
     edit(choice, entries(choice)["a:1"], {"priority": 50})
-    assert min_version_for_source_choice(choice) == MIN_VERSION_FOR_INSTANCE_LIST
+    assert not any(each.HasField("priority") for each in choice.instances)

@@ -64,16 +64,14 @@ def test_at_the_token_limit_the_oldest_finished_token_is_evicted(monkeypatch: py
     assert set(applied.state.join_tokens) == {"a", "c", "d"}
 
 
-def test_join_tokens_survive_state_serialization_and_raise_the_state_version() -> None:
+def test_join_tokens_survive_state_serialization() -> None:
     applied = Applied()
-    before = applied.state.to_record()
     applied.apply(token("b"))
     applied.apply(token("a"))
     record = applied.state.to_record()
-    assert record.version == 6
     again = RelayState.from_record(record)
     assert again.join_tokens == applied.state.join_tokens
     assert again.digest() == applied.state.digest()
     applied.apply(revoked("a"))
     applied.apply(revoked("b"))
-    assert applied.state.to_record().version == before.version
+    assert not applied.state.to_record().join_tokens

@@ -7,7 +7,6 @@ import pytest
 from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Command, SourceChoice, SourceConfig
 from kingbus.state.choice import REASON_FAILOVER, build_record_for_new_source
-from kingbus.state.command import MIN_VERSION_FOR_SOURCE_RECORD, decode_command, encode_command
 from kingbus.state.promotion import get_unfinished_promotion, is_phase_transition_allowed
 from kingbus.state.relay_state import RelayState
 
@@ -78,11 +77,6 @@ def test_commits_are_no_longer_safe_once_the_relay_stops_acknowledging():
     ],
     ids=str,
 )
-def test_older_members_reject_a_promotion_record_only_if_it_uses_newer_fields(fields):
-    """As an entry and in a snapshot, also after a change of the source."""
-    state, version = state_with(**fields), 13 if fields else MIN_VERSION_FOR_SOURCE_RECORD
-    assert decode_command(encode_command(Command(source_choice=state.choice)))[0].version == version
-    record = state.to_record()
-    assert record.version == version and RelayState.from_record(record).choice == state.choice
-    now = build_record_for_new_source(state.choice, GtidSet(), address="b:1", server_uuid="b", reason=REASON_FAILOVER)
-    assert decode_command(encode_command(Command(source_choice=now)))[0].version <= version
+def test_a_promotion_record_survives_in_the_saved_state(fields):
+    state = state_with(**fields)
+    assert RelayState.from_record(state.to_record()).choice == state.choice

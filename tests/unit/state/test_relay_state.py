@@ -1,7 +1,6 @@
 """The relay state: fences, visible end, files and their names, records."""
 
 from collections.abc import Iterator
-from hashlib import sha256
 from itertools import pairwise
 
 import pytest
@@ -33,8 +32,8 @@ from kingbus.pb.record_pb2 import RelayState as StateRecord
 from kingbus.state import batches, packed_sets
 from kingbus.state.batches import compress_closed_file_gtids
 from kingbus.state.changes import CommandResult
-from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX, version_needed
-from kingbus.state.records import STATE_FORMAT_VERSION_MAX, UnknownStateVersionError, build_state_record
+from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX
+from kingbus.state.records import STATE_FORMAT_VERSION_MAX, UnknownStateVersionError
 from kingbus.state.relay_state import RelayState
 from tests.support.relay_logs import (
     UUID_A,
@@ -321,20 +320,17 @@ def test_binlog_is_marked_closed_when_the_next_binlog_begins() -> None:
 
 
 def test_binlog_metadata_records_the_receive_times_of_its_first_and_last_batch() -> None:
-    """A file has the times of its first and last batch. Programs that do not know them refuse the record."""
+    """A file has the times of its first and last batch."""
     applied, file, packets, cutter = opened(3)
     row = applied.state.files[-1]
     assert (row.first_received, row.last_received) == (0, 0)
-    assert applied.state.to_record().version == 1
     size = len(packets) // 3
     for at, time in enumerate((500, 600, 550)):
         meta, raw = cutter.cut(file, packets[at * size : (at + 1) * size])
         meta.received_time = time
         command = batch_command(meta)
-        assert version_needed(command) == 4
         assert applied.apply(command, raw).is_accepted
     assert (row.first_received, row.last_received) == (500, 550)
-    assert applied.state.to_record().version == 4
 
 
 def test_a_purge_removes_whole_files_and_never_the_open_file() -> None:
@@ -629,7 +625,6 @@ def test_first_of_two_concurrently_generated_server_certificates_is_kept() -> No
         made = ServerCertificate(number=number, certificate=str(applied.state.index))
         assert applied.apply(Command(server_certificate=made)).is_accepted == accepted
     record = applied.state.to_record()
-    assert record.version == 4, "an older program would lose it"
     again = RelayState.from_record(record)
     assert again.server_certificate == applied.state.server_certificate
     assert again.digest() == applied.state.digest()
@@ -676,29 +671,14 @@ def test_state_format_version_is_never_lower_than_the_command_format_version() -
 @pytest.mark.parametrize(
     ("command", "version"),
     [
-        (Command(source_config=SourceConfig(user="u", mode="gtid")), 1),
-        (Command(source_config=SourceConfig(user="u", mode="position")), 2),
-        (Command(user_changes=UserChanges(users=[User(name="u")])), 2),
-        (Command(user_changes=UserChanges(users=[User(name="u", channel=1)])), 3),
-        (Command(user_changes=UserChanges(users=[User(name="u", end=LogEnd(file=1))])), 5),
-        (Command(channel=Channel(number=1, name="one")), 3),
-        (Command(server_certificate=ServerCertificate(number=1)), 4),
-        (Command(member_attributes=MemberAttributes(member_id=1, command_version=6)), 1),
-        (Command(member_attributes=MemberAttributes(member_id=1, peer_tls=True)), 6),
-        (Command(peer_tls=PeerTls(required=True)), 6),
+        (Command(source_config=SourceConfig(user="u", mode="position")), 20),
+        (Command(user_changes=UserChanges(users=[User(name="u", end=LogEnd(file=1))])), 20),
+        (Command(channel=Channel(number=1, name="one")), 20),
+        (Command(member_attributes=MemberAttributes(member_id=1, command_version=6)), 20),
+        (Command(peer_tls=PeerTls(required=True)), 20),
+        (Command(user_changes=UserChanges(users=[User(name="u", accepts_cascades=True)])), 21),
     ],
-    ids=[
-        "as ever",
-        "by position",
-        "users",
-        "of a channel",
-        "a recovery",
-        "channels",
-        "certificate",
-        "a member",
-        "with a certificate",
-        "certificates of members",
-    ],
+    ids=["a source", "a recovery", "channels", "an old member", "certificates of members", "cascades"],
 )
 def test_state_record_carries_the_minimum_format_version_needed_to_read_it(command: Command, version: int) -> None:
     """A program of the previous version reads a state without anything new, and refuses others."""
@@ -707,29 +687,6 @@ def test_state_record_carries_the_minimum_format_version_needed_to_read_it(comma
     record = applied.state.to_record()
     assert record.version == version
     assert RelayState.from_record(record).to_record() == record
-
-
-@pytest.mark.parametrize("mark", [False, True], ids=["cut", "mark"])
-def test_partly_purged_binlog_raises_the_state_format_version(mark: bool) -> None:
-    """It would take a cut file for a whole one, so every record with a cut has a version that it refuses."""
-    applied = held_whole()
-    assert applied.state.to_record().version == 1
-    purge = Purge(first_index=applied.state.index + 1, description=b"described", mark=mark)
-    command = Command(purge=purge)
-    changes = applied.apply(command)
-    assert changes.is_accepted, changes.reason
-    assert applied.state.to_record().version == version_needed(command)
-    if changes.start is not None:
-        assert changes.start[1].version == version_needed(command)
-
-    cutter = applied.session()
-    file = BinlogFile("binlog.000002", UUID_A, gtids("a:1-3"))
-    started = applied.batch(cutter, file, packets_of(file.events)).start
-    assert started is not None
-    assert started[1].version == 1, "the cut file is no part of it"
-    assert applied.state.to_record().version == (1 if mark else version_needed(command))
-    applied.apply(Command(purge=Purge(first_index=applied.state.index)))
-    assert applied.state.to_record().version == 1
 
 
 def test_resuming_by_position_rereads_the_last_stored_transaction_to_verify_it() -> None:
@@ -1186,10 +1143,11 @@ def test_state_rebuilt_at_a_binlogs_start_has_the_users_that_existed_then() -> N
     for first in range(1, 6):
         purge = Command(purge=Purge(first_index=state.file(first).first_index))
         assert state.apply(state.index + 1, purge).is_accepted == (first > 1)
+        starts[first].version, starts[first].whole_version = 4, 2  # As an old release has saved it.
         whole = state.rebuild_state_at_oldest_file(starts[first])
+        assert whole.version == 20
         assert {each.name: each.rights[0] for each in whole.users} == known[first]
         assert not whole.whole_version
-        assert whole.version == 2
 
 
 def test_creating_2000_users_does_not_write_a_checkpoint_for_each_user() -> None:
@@ -1224,25 +1182,10 @@ def test_binlog_lookup_by_name_does_not_scan_the_file_list() -> None:
     assert state.find_file_by_name("binlog.000009") is None
 
 
-def test_state_digest_uses_per_file_hashes_once_all_members_support_them() -> None:
-    """Before that, the hash is the one of older members. It always differs between states."""
+def test_state_digest_covers_the_closed_files() -> None:
     applied = history()[0]
     state = applied.state
-
-    def with_member(version: int) -> str:
-        attributes = MemberAttributes(member_id=9, command_version=version)
-        applied.apply(Command(member_attributes=attributes))
-        return state.digest()
-
-    def of_older_programs() -> str:
-        record = build_state_record(state)
-        record.ClearField("list_changes")
-        parts = [record, *state.files[:-1]]
-        return sha256(b"".join(each.SerializeToString(deterministic=True) for each in parts)).hexdigest()
-
-    assert with_member(3) == of_older_programs()
-    by_file = with_member(4)
-    assert by_file != of_older_programs()
+    by_file = state.digest()
     stored = [FileRow.FromString(row.SerializeToString()) for row in applied.file_rows.values()]
     assert RelayState.from_record(state.to_record(), stored).digest() == by_file
     stored[3].last_time += 1
@@ -1276,7 +1219,6 @@ def test_accepted_gaps_are_identical_on_a_node_restored_from_a_snapshot(first: i
     for index, command, size in commands:
         late.apply(index, command, packet_bytes=size)
     assert late.digest() == state.digest() and late.files == state.files
-    assert state.to_record().version == 11
 
 
 @pytest.mark.parametrize("keeps", [(True, False), (False, True)])

@@ -8,7 +8,6 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.state import suspects
 from kingbus.state.choice import REASON_FAILOVER, build_record_for_new_source, record_gtids_skipped_in_restore
-from kingbus.state.command import MIN_VERSION_FOR_SUSPECT_SERVERS, min_version_for_source_choice
 from kingbus.state.instances import (
     DatabaseInstance,
     edit,
@@ -115,7 +114,6 @@ def test_data_loss_flag_survives_restart_address_change_and_failover_until_resee
     choice = build_record_for_new_source(choice, GtidSet(), address="c:1", server_uuid="c", reason=REASON_FAILOVER)
     edit(choice, DatabaseInstance(address="moved:1"), {"identity": "b", "role": "replica"})
     assert FILTER in {each.address: each for each in list_instances(choice, None)}["moved:1"].suspect
-    assert min_version_for_source_choice(choice) == MIN_VERSION_FOR_SUSPECT_SERVERS
     for role in ("seeding", "replica"):
         edit(choice, list_instances(choice, None)[1], {"role": role})
     assert not get_reason_rows_may_differ(choice, "b")

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from kingbus.pb.command_pb2 import Command, PackNames, Purge
 from kingbus.pb.record_pb2 import RelayState as StateRecord
-from kingbus.state.command import MIN_VERSION_FOR_FILE_NAME_RANGES, get_command_channel, version_needed
+from kingbus.state.command import get_command_channel
 from kingbus.state.relay_state import RelayState
 from kingbus.state.used_names import SourceFileCreationTimes, UsedBinlogNames
 from tests.support.relay_logs import Cutter, batch_command, packets_of, session_command
@@ -142,22 +142,20 @@ def test_the_size_of_the_state_does_not_depend_on_the_number_of_files(files: int
 
 
 def test_binlog_names_are_stored_as_a_plain_list_until_compaction_is_enabled() -> None:
-    """Older members hash the list, so its form must change at the same index on all members."""
+    """Members hash the list, so its form must change at the same index on all members."""
     relay = AgingRelay()
     relay.fail_over(0, range(1, 1151), only_names=True)
     relay.fail_over(0, range(1151, 1201))
     listed = relay.state.to_record()
     assert relay.state.should_compact_file_names
-    assert listed.version < MIN_VERSION_FOR_FILE_NAME_RANGES and not listed.name_runs
+    assert not listed.name_runs
     assert list(listed.names_used) == [f"mysql-bin.{number:06}" for number in range(1, 1201)]
     assert list(listed.name_epochs) == [1] * 1150 + [2] * 50
-    assert relay.snapshot().version < MIN_VERSION_FOR_FILE_NAME_RANGES
     relay.check_other_members()
 
     relay.apply(PACK)
     assert not relay.state.should_compact_file_names
     for record in (relay.state.to_record(), relay.snapshot()):
-        assert record.version == MIN_VERSION_FOR_FILE_NAME_RANGES
         assert len(record.name_runs) == 2 and not record.names_used
     relay.check_other_members()
     relay.fail_over(1, range(1170, 1230))
@@ -167,7 +165,7 @@ def test_binlog_names_are_stored_as_a_plain_list_until_compaction_is_enabled() -
 
 def test_command_to_compact_binlog_names_affects_only_its_own_channel() -> None:
     command, state = Command(pack_names=PackNames(channel=2)), RelayState(channel=2)
-    assert (get_command_channel(command), version_needed(command)) == (2, MIN_VERSION_FOR_FILE_NAME_RANGES)
+    assert get_command_channel(command) == 2
     assert not state.apply(1, PACK).is_accepted
     assert state.apply(2, command).checkpoint
     assert RelayState.from_record(state.to_record()).packs_names

@@ -8,9 +8,8 @@ import pytest
 import trio
 
 from kingbus.admin.common.audit import SIMILAR_AUDIT_LINES_PER_MINUTE_MAX, AuditLogWriter, redact_request_body
-from kingbus.pb.command_pb2 import Command, MemberAttributes, SourceChoice
+from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.state.audit import LINES_MAX
-from kingbus.state.command import encode_command
 from tests.support.admin.api_client import SOURCE, Browser
 from tests.support.admin.failover import CANDIDATES, FIRST, SECOND
 from tests.support.admin.fakes import Pair
@@ -159,28 +158,18 @@ async def test_audit_entries_for_refused_requests_are_limited_per_day(pair: Pair
 
 
 async def test_audit_entries_are_queued_until_they_can_be_replicated(pair: Pair, autojump_clock: object) -> None:
-    """While a member is too old, or there is no leader; the change itself is made."""
+    """While there is no leader; the change itself is made."""
     del autojump_clock
     browser = Browser(pair.n2, TOKENS)
-    leader, old = pair.shared.leader_id, pair.shared.cluster.named("n1")
-    assert old is not None
-
-    async def understands(version: int) -> None:
-        attributes = MemberAttributes(member_id=old.id, command_version=version)
-        await pair.n1.node.propose(encode_command(Command(member_attributes=attributes)))
-
-    await understands(5)
-    assert (await browser.ask("PUT", "/binlog/syncer/stop", headers=ADMIN)).status_code == 200
-    assert await lines(browser) == []
-    await understands(6)
+    leader = pair.shared.leader_id
     pair.shared.leader_id = 0
     assert (await browser.ask("PUT", "/binlog/syncer/stop", headers=ADMIN)).status_code == 503
     pair.shared.leader_id = leader
     assert await lines(browser) == []
     await pair.n2.operations.audit.flush_queued_lines()
-    assert [refusal for *_, refusal in await lines(browser)] == ["", "no leader"]
+    assert [refusal for *_, refusal in await lines(browser)] == ["no leader"]
     await pair.n2.operations.audit.flush_queued_lines()
-    assert len(await lines(browser)) == 2
+    assert len(await lines(browser)) == 1
 
 
 async def test_a_node_audits_its_own_removal_before_leaving(pair: Pair) -> None:

@@ -4,7 +4,6 @@ from dataclasses import replace
 
 from kingbus.admin.failover.failure_advice import HOOK_SECONDS_MAX, list_failure_problems
 from kingbus.pb.command_pb2 import GuardFailure, SourceChoice
-from kingbus.state.command import MIN_VERSION_FOR_GUARD_FAILURES, min_version_for_source_choice
 from kingbus.state.guard_failures import Task, end_failure, expect_hook, note_guard_hook, record_failure
 from kingbus.state.instances import ROLE_FORMER_SOURCE, ROLE_SEEDING, DatabaseInstance, remove_database_instance
 
@@ -18,7 +17,6 @@ def test_a_hook_is_awaited_only_if_a_guard_has_one_and_a_later_one_makes_up_for_
     expect_hook(choice, 0)
     assert not choice.failures
     note_guard_hook(choice, "db1/7", has_hook=True, running=())
-    assert min_version_for_source_choice(choice) == MIN_VERSION_FOR_GUARD_FAILURES
     expect_hook(choice, 0)
     assert list_codes(choice, now=HOOK_SECONDS_MAX - 1) == []
     assert list_codes(choice, now=HOOK_SECONDS_MAX) == ["hook-failed"]

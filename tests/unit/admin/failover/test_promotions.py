@@ -16,13 +16,12 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.delay import own_delay
 from kingbus.net.connection_limits import ConnectionLimiter
 from kingbus.net.open_files import PortConnectionLimits
-from kingbus.pb.command_pb2 import MemberAttributes, Promotion
+from kingbus.pb.command_pb2 import Promotion
 from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
 from kingbus.source.monitor.monitor import ReplicationConnectionState
-from kingbus.state.command import MIN_VERSION_FOR_PROMOTIONS
 from tests.support.admin.api_client import Browser
 from tests.support.admin.failover import CANDIDATES, FIRST, SECOND, THIRD, A
 from tests.support.admin.fakes import Pair
@@ -377,29 +376,6 @@ async def test_more_waiting_proxies_than_the_port_holds_leave_room_for_checks(pa
             assert (await client.get(f"/primary/{SECOND},{FIRST}?known=")).headers["kingbus-primary"] == FIRST
     assert PortConnectionLimits.from_open_files_limit(20_000).waiting_questions >= 2 * 1000
     assert PortConnectionLimits.from_open_files_limit(25_000).waiting_questions >= 2 * 1400
-
-
-async def test_promotion_is_refused_while_a_member_runs_an_older_version(pair):
-    """The source can be changed as before, and a guard hears why it cannot act."""
-    browser, state = Browser(pair.n1), pair.shared.state
-    state.members[pair.n2.node.id] = MemberAttributes(command_version=MIN_VERSION_FOR_PROMOTIONS - 1)
-    changes = pair.shared.changes
-    for asked in (
-        ("POST", PROMOTION, BEGIN),
-        ("PUT", PROMOTION, {"id": 1, "state": "begun"}),
-        ("PUT", "/binlog/syncer/guard", {"is_guarded": True}),
-    ):
-        status, message = await browser.refused(*asked)
-        assert status == 503 and "too old" in message
-    view = await browser.data("POST", "/binlog/syncer/guard/report", {"name": "g"})
-    assert "too old" in view["obstacle"] and pair.shared.changes == changes
-    assert not (await browser.data("GET", "/binlog/syncer/status"))["keeps_promotions"]
-    await browser.data("PUT", FAILOVER, {"to": SECOND})
-    assert state.choice.address == SECOND and state.to_record().version < MIN_VERSION_FOR_PROMOTIONS
-
-    state.members[pair.n2.node.id].command_version = MIN_VERSION_FOR_PROMOTIONS
-    await browser.data("POST", PROMOTION, {"candidate": THIRD, "replaces": SECOND})
-    assert state.to_record().version == MIN_VERSION_FOR_PROMOTIONS
 
 
 async def test_a_guard_confirms_an_action_at_once_and_without_leaving_a_report(pair, autojump_clock):

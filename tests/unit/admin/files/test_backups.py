@@ -3,10 +3,9 @@
 import pytest
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.pb.command_pb2 import Command, MemberAttributes, ReceiverSession, SourceConfig
+from kingbus.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.state.backups import BACKUPS_MAX, RegisteredBackup
 from kingbus.state.by_position import PRE_GTID_MODE_GTIDS_KEY
-from kingbus.state.command import encode_command
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 
@@ -81,16 +80,6 @@ async def test_mariadb_backup_gtid_is_accepted_with_any_server_id_in_its_domain(
     pair.shared.state.executed = GtidSet.parse("0-1-500")
     body = {"name": "sunday", "gtids": "0-2-100"}
     assert len(await Browser(pair.n1).data("POST", "/backups", body)) == 1
-
-
-async def test_a_backup_cannot_be_recorded_until_all_members_support_backups(pair: Pair) -> None:
-    """One that does not would delete what the backup needs, once it leads."""
-    old = pair.n1.node.cluster.named("n2")
-    assert old is not None
-    command = Command(member_attributes=MemberAttributes(member_id=old.id, command_version=4))
-    await pair.n1.node.propose(encode_command(command))
-    status, message = await Browser(pair.n2).refused("POST", "/backups", SUNDAY)
-    assert (status, "n2" in message) == (503, True)
 
 
 async def test_relay_without_gtids_says_that_a_note_needs_them(pair: Pair) -> None:

@@ -947,29 +947,6 @@ async def test_channel_removal_is_refused_while_replicas_are_attached_unless_for
     assert [each["name"] for each in left] == ["", "other"]
 
 
-async def test_a_channel_cannot_be_removed_until_all_members_support_removal(pair: Pair) -> None:
-    """An older member would stop."""
-    browser = Browser(pair.n1)
-    await browser.data("POST", "/channels", {"name": "orders"})
-    old = pair.n1.node.cluster.named("n2")
-    assert old is not None
-    command = Command(member_attributes=MemberAttributes(member_id=old.id, command_version=7))
-    await pair.n1.node.propose(encode_command(command))
-    status, message = await browser.refused("DELETE", "/channels", {"name": "orders"})
-    assert (status, "n2" in message) == (503, True)
-    assert len(await browser.data("GET", "/channels")) == 2
-
-
-async def test_a_channel_cannot_be_added_until_all_members_support_channels(pair: Pair) -> None:
-    """The one that does not is named."""
-    old = pair.n1.node.cluster.named("n2")
-    assert old is not None
-    command = Command(member_attributes=MemberAttributes(member_id=old.id, command_version=2))
-    await pair.n1.node.propose(encode_command(command))
-    status, message = await Browser(pair.n2).refused("POST", "/channels", {"name": "orders"})
-    assert (status, "n2" in message) == (503, True)
-
-
 @pytest.mark.parametrize(
     ("method", "path", "body"),
     [

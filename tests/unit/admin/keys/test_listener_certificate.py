@@ -18,7 +18,6 @@ class Shown(list[GeneratedCertificate]):
 class Rig:
     def __init__(self) -> None:
         self.pair = Pair()
-        self.lowest_version = 4
         self.proven_time = time.time()
 
     def keeper(self, member: Member1, *, has_key: bool = True) -> tuple[ListenerCertificate, Shown]:
@@ -28,7 +27,6 @@ class Rig:
             proven_time=lambda: self.proven_time,
             keys=FakeKeys(self.pair.secret if has_key else None),
             state=lambda: self.pair.shared.state,
-            lowest_version=lambda: self.lowest_version,
             announce=member.announcements.announce_certificate,
             listeners=shown,
             runner=self.run,
@@ -92,17 +90,3 @@ async def test_member_without_the_cluster_key_presents_its_own_tls_certificate()
     await without.maintain_certificate()
     assert len(shown) == 1
     assert shown != first
-
-
-async def test_listener_certificate_is_not_replicated_while_a_member_is_too_old() -> None:
-    """It would stop at the command; once it is upgraded, the log has the certificate."""
-    rig = Rig()
-    rig.lowest_version = 3
-    leader, shown = rig.keeper(rig.pair.n1)
-    await leader.install_or_generate_certificate()
-    await leader.maintain_certificate()
-    assert rig.pair.shared.state.server_certificate is None
-    rig.lowest_version = 4
-    await leader.maintain_certificate()
-    assert rig.pair.shared.state.server_certificate is not None
-    assert len(shown) == 1

@@ -295,19 +295,6 @@ async def test_certificate_revocation_works_despite_clock_skew_between_leaders(
         assert clients[-1].certificate_valid_from < time.time()
 
 
-async def test_certificate_revocation_works_with_a_member_on_the_previous_release(tmp_path: Path) -> None:
-    rig = await with_created_key(tmp_path)
-    older = MemberAttributes(member_id=rig.pair.n2.node.id, command_version=10)
-    rig.apply(Command(member_attributes=older))
-    rotation = rig.leader.rotation
-    for _ in range(2):
-        client = await client_of(rotation, "app")
-        assert not rotation.revoked.is_certificate_revoked(client)
-        await rotation.revoke(RevokeCertificate(name="app"))
-        assert rotation.revoked.is_certificate_revoked(client)
-        assert not rotation.revoked.valid_serial_prefixes_by_name
-
-
 async def test_key_or_ca_rotation_that_would_invalidate_client_certificates_requires_force(tmp_path: Path) -> None:
     """It outlasts one change. The second one is refused until there are new ones, or forced."""
     rig = await with_created_key(tmp_path)
@@ -391,14 +378,6 @@ async def test_key_file_rotation_requires_the_new_key_on_every_member(tmp_path: 
     rig.other.start()
     with pytest.raises(WrongKeyError, match="the cluster has key"):
         await rig.other.keys.load_cluster_key()
-
-
-async def test_key_rotation_is_refused_while_a_member_runs_an_older_version(tmp_path: Path) -> None:
-    """It would end."""
-    rig = await with_created_key(tmp_path)
-    rig.apply(Command(member_attributes=MemberAttributes(member_id=rig.pair.n2.node.id, command_version=5)))
-    with pytest.raises(UnavailableError, match="later version of kingbus than n2 runs"):
-        await rig.leader.rotation.rotate_key(RotateKey())
 
 
 async def test_key_rotation_stops_trusting_the_old_ca_if_it_issued_no_client_certificates(tmp_path: Path) -> None:

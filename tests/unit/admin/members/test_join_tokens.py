@@ -230,15 +230,6 @@ async def test_creating_a_join_token_with_invalid_parameters_returns_400(pair: P
     assert (await Browser(pair.n2).refused("POST", "/tokens", body))[0] == 400
 
 
-async def test_a_token_cannot_be_created_until_all_members_support_tokens(pair: Pair) -> None:
-    old = pair.n1.node.cluster.named("n2")
-    assert old is not None
-    command = Command(member_attributes=MemberAttributes(member_id=old.id, command_version=5))
-    await pair.n1.node.propose(encode_command(command))
-    status, message = await Browser(pair.n2).refused("POST", "/tokens")
-    assert (status, "n2" in message) == (503, True)
-
-
 def test_token_text_round_trips_and_malformed_text_is_never_echoed() -> None:
     """Whole or not at all; a message never shows it."""
     token = TokenText(fingerprint="ab" * 32, secret=new_secret())

@@ -7,8 +7,7 @@ import pytest
 
 from kingbus.accounts.users import matches_stored_password
 from kingbus.admin.recovery import recoveries
-from kingbus.pb.command_pb2 import Command, MemberAttributes, ServerConfig
-from kingbus.state.command import MIN_VERSION_FOR_USER_TABLE_FILTER, encode_command
+from kingbus.pb.command_pb2 import ServerConfig
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 from tests.support.relay_logs import UUID_A, binlog
@@ -63,20 +62,6 @@ async def test_recovery_creates_a_replication_user_limited_to_the_target_gtid_se
     assert (await browser.refused("DELETE", "/recoveries", {"name": begun["name"]}))[0] == 404
 
 
-async def test_a_filtered_recovery_is_refused_if_the_leader_is_too_old(pair: Pair, monkeypatch) -> None:
-    """It would store the tables as an unknown field, and send the user all of them."""
-    older = MemberAttributes(member_id=pair.n1.node.id, command_version=MIN_VERSION_FOR_USER_TABLE_FILTER - 1)
-    await pair.n1.node.propose(encode_command(Command(member_attributes=older)))
-    monkeypatch.setattr("kingbus.admin.common.proposals.version_needed", lambda _command: 5)
-    browser, body = Browser(pair.n2), {"after": f"{A}:5"}
-
-    status, message = await browser.refused("POST", "/recoveries", body | {"only": ["shop.*"]})
-
-    assert (status, "later version of kingbus than n1" in message) == (503, True)
-    assert not pair.shared.state.users
-    await browser.data("POST", "/recoveries", body)
-
-
 @pytest.mark.parametrize(
     ("body", "status", "part"),
     [
@@ -99,14 +84,6 @@ async def test_invalid_recovery_target_is_rejected_and_creates_no_recovery_user(
     assert told[0] == status, told
     assert part in told[1]
     assert pair.shared.state.users == {}
-
-
-async def test_creating_a_recovery_returns_503_while_a_member_runs_an_older_version(pair: Pair) -> None:
-    """Who does not know the end of a user is told first: by an upgrade."""
-    old = MemberAttributes(member_id=pair.n2.node.id, command_version=4)
-    await pair.n1.node.propose(encode_command(Command(member_attributes=old)))
-    told = await Browser(pair.n1).refused("POST", "/recoveries", {"after": f"{A}:5"})
-    assert told == (503, "the request was refused: this needs a later version of kingbus than n2 runs")
 
 
 async def test_temporary_recovery_user_cannot_be_given_another_channel_or_more_privileges(pair: Pair) -> None:

@@ -21,7 +21,7 @@ from kingbus.admin.channels.source import CHANGE_SOURCE_PATH
 from kingbus.admin.service.sql import AdminSqlStatementExecutor
 from kingbus.admin.users.changes import CHANGE_USERS_PATH
 from kingbus.mysql.errors import MySQLError
-from kingbus.pb.command_pb2 import MemberAttributes, ReceiverSession, ServerConfig, SourceConfig, TlsOptions, User
+from kingbus.pb.command_pb2 import ReceiverSession, ServerConfig, SourceConfig, TlsOptions, User
 from kingbus.retention.purger import ReplicaPurgeForecast
 from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement
 from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT
@@ -511,22 +511,6 @@ async def test_a_user_statement_retried_after_a_lost_reply_succeeds(rig: Rig) ->
     code, _ = await refused(rig.change("drop", "a", "nobody"))
     assert code == 1396
     assert set(rig.state.users) == {"a"}, "both attempts were refused"
-
-
-async def test_user_statements_fail_with_error_1105_if_a_member_is_too_old_to_apply_them(rig: Rig) -> None:
-    """It would pass over it, or stop: the order is refused by the member's name until it is new."""
-    for member, version in ((rig.pair.n1, 2), (rig.pair.n2, 1)):
-        rig.state.members[member.node.id] = MemberAttributes(member_id=member.node.id, command_version=version)
-    code, message = await refused(rig.change("create", "ann", passwords=["long-enough-7"]))
-    assert code == 1105
-    assert "later version of kingbus than n2 runs" in message
-    assert not rig.state.users
-    await rig.follower.change_source(FULL)
-    assert rig.source.user == "u", "what it knows goes on"
-    rig.state.members[rig.pair.n2.node.id].command_version = 2
-    rig.state.members[99] = MemberAttributes(member_id=99, command_version=1)
-    await rig.change("create", "ann", passwords=["long-enough-7"])
-    assert "ann" in rig.state.users, "a member that was removed does not count"
 
 
 @pytest.mark.parametrize("lost", [False, True])

@@ -10,7 +10,7 @@ from kingbus.admin.users.capture import reencrypt_queries_as_passwords
 from kingbus.admin.users.plan import list_users_for_listener, plan_user_changes
 from kingbus.pb.command_pb2 import Command, MemberAttributes, ServerConfig, SourceConfig, User
 from kingbus.security.secrets import FORWARDING_PASSWORD_CIPHER_CONTEXT, ClusterKeyring
-from kingbus.state.command import MIN_VERSION_FOR_TABLE_WILDCARDS, MIN_VERSION_FOR_USER_TABLE_FILTER, encode_command
+from kingbus.state.command import encode_command
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 
@@ -50,25 +50,6 @@ async def test_user_options_change_independently_and_query_password_is_never_sho
     assert user_from_stored_record(pair.shared.state.users["cdc"]).query_forwarding_account is None
 
 
-async def test_leader_of_an_older_release_is_made_to_refuse_a_long_query_password() -> None:
-    """It gets the password encrypted, so only an unknown field can stop it."""
-    pair, browser = await with_cdc()
-    leader = pair.transport.handlers[pair.n1.node.id]
-
-    async def older_leader(sender: int, request: bytes) -> bytes:
-        return await leader(sender, request.replace(b"has_long_password", b"unknown_field"))
-
-    pair.transport.handlers[pair.n1.node.id] = older_leader
-    await browser.data("PUT", "/users", {"name": "cdc", "queries_password": "x" * 4096})
-    before, long = dict(pair.shared.state.users), {"queries_password": "x" * 4097}
-    for method, body in (("PUT", {"name": "cdc"}), ("POST", CDC | {"name": "other"})):
-        assert "refuses a password of more than 4 KiB" in (await browser.refused(method, "/users", body | long))[1]
-    assert pair.shared.state.users == before
-
-    pair.transport.handlers[pair.n1.node.id] = leader
-    await browser.data("PUT", "/users", {"name": "cdc"} | long)
-
-
 async def test_changes_that_would_bypass_a_users_restrictions_are_refused() -> None:
     pair, browser = await with_cdc()
     before = dict(pair.shared.state.users)
@@ -106,26 +87,21 @@ async def test_users_table_filter_and_query_account_survive_grants_and_key_rotat
     assert user_from_stored_record(sealed) == cdc, "sessions go on"
 
 
-@pytest.mark.parametrize("option", [{"tables": "a.*"}, QUERIES])
-async def test_table_filter_and_query_account_options_are_refused_while_a_member_is_too_old(
-    option: dict[str, str],
+@pytest.mark.parametrize(("version", "is_refused"), [(3, True), (20, True), (21, False)])
+async def test_an_option_of_the_newest_format_is_refused_until_all_members_support_it(
+    version: int, is_refused: bool
 ) -> None:
+    """An old stored version, as after a restart of all members, holds back nothing else."""
     pair = Pair()
-    older = MemberAttributes(member_id=pair.n2.node.id, command_version=MIN_VERSION_FOR_USER_TABLE_FILTER - 1)
-    await pair.n1.node.propose(encode_command(Command(member_attributes=older)))
-    body = {"name": "cdc", "role": "replication", **option}
-    assert "later version" in (await Browser(pair.n1).refused("POST", "/users", body))[1]
-    assert not pair.shared.state.users
-
-
-@pytest.mark.parametrize("tables", ["a.b*", "*.b", "a.*,!a.b"])
-async def test_wildcard_and_exclusion_filters_are_refused_until_all_members_support_them(tables: str) -> None:
-    pair = Pair()
-    browser, body = Browser(pair.n1), {"name": "cdc", "role": "replication", "accept_missing_tables": True}
-    older = MemberAttributes(member_id=pair.n2.node.id, command_version=MIN_VERSION_FOR_TABLE_WILDCARDS - 1)
-    await pair.n1.node.propose(encode_command(Command(member_attributes=older)))
-    assert "later version" in (await browser.refused("POST", "/users", body | {"tables": tables}))[1]
-    assert not pair.shared.state.users
+    browser = Browser(pair.n1)
+    body = {"name": "cdc", "role": "replication", "tables": "a.b*", "accept_missing_tables": True}
+    for member, announced in ((pair.n2.node.id, version), (99, 1)):  # The second was removed.
+        attributes = MemberAttributes(member_id=member, command_version=announced)
+        await pair.n1.node.propose(encode_command(Command(member_attributes=attributes)))
+    await browser.data("POST", "/users", body | {"name": "plain"})
+    answer = await browser.ask("POST", "/users", json=body | {"accept_cascades": True})
+    assert ("later version of kingbus than n2 runs" in answer.text) == is_refused
+    assert ("cdc" not in pair.shared.state.users) == is_refused
 
 
 async def test_password_mistakenly_typed_in_the_user_name_is_never_stored_or_echoed() -> None:

@@ -30,7 +30,6 @@ async def test_a_missing_password_file_does_not_count_as_an_empty_password(
         has_never_stored_source=True,
         store_initial_source=store,
         record_trial_restore=do_nothing,
-        store_mariadb_flavor=do_nothing,
         release_held_semi_sync=do_nothing,
         wait_for_cluster_key=do_nothing,
     )

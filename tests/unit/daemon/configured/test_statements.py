@@ -5,7 +5,6 @@ import json
 from kingbus.daemon.configured.statements import Note, Statement, digest, find_agreed
 from kingbus.pb.command_pb2 import Command
 from kingbus.security.secrets import ClusterKeyring, Secret
-from kingbus.state.command import MIN_VERSION_FOR_FILE_NOTES
 from kingbus.state.relay_state import RelayState
 from tests.support.state.applied_commands import Applied
 
@@ -52,9 +51,8 @@ def test_notes_are_saved_with_the_state_until_they_are_empty() -> None:
     applied, note = Applied(), Note(said=NEW.digests)
     applied.apply(Command(file_note=note.seal("users.a", KEYS)))
     record = applied.state.to_record()
-    assert record.version == MIN_VERSION_FOR_FILE_NOTES
     stored = RelayState.from_record(record).file_notes["users.a"]
     assert Note.open(stored, KEYS) == note
     assert not Note.open(stored, ClusterKeyring.generate_random_key()).is_settled_for(NEW)
     applied.apply(Command(file_note=Note().seal("users.a", KEYS)))
-    assert applied.state.to_record().version < MIN_VERSION_FOR_FILE_NOTES
+    assert not applied.state.to_record().file_notes

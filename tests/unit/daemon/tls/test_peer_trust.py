@@ -46,18 +46,14 @@ class Log:
     def _renew(self):
         self.renewed += 1
 
-    def announce(self, member_id, *, version=6, peer_tls=False):
-        self.state.members[member_id] = MemberAttributes(
-            member_id=member_id, command_version=version, peer_tls=peer_tls
-        )
+    def announce(self, member_id, *, peer_tls=False):
+        self.state.members[member_id] = MemberAttributes(member_id=member_id, peer_tls=peer_tls)
 
 
 async def test_peer_certificates_become_required_once_every_member_has_one():
     log = Log()
     for member_id in IDS:
-        assert not log.trust.should_announce_tls(IDS[0]), "somebody may not understand it"
         log.announce(member_id)
-    assert log.trust.should_announce_tls(IDS[0])
     for member_id in IDS:
         await log.trust.step()
         assert not log.trust.is_required
@@ -84,20 +80,9 @@ async def test_certificates_do_not_become_required_in_the_middle_of_a_join(expir
     assert log.trust.is_required == is_required
 
 
-async def test_certificates_are_not_required_while_a_member_runs_an_older_version():
-    log = Log()
-    for member_id in IDS:
-        log.announce(member_id, version=5 if member_id == IDS[1] else 6)
-    assert not log.trust.should_announce_tls(IDS[0])
-    await log.trust.step()
-    assert (log.trust.is_required, len(log.trust.members_lacking_certificates())) == (False, 3)
-
-
-def test_member_advertises_tls_support_before_its_peers_have_certificates():
+def test_members_that_have_announced_nothing_are_newcomers():
     log = Log()
     log.announce(IDS[0], peer_tls=True)
-    assert log.trust.should_announce_tls(IDS[0])
-    assert not log.trust.should_announce_tls(IDS[1])
     assert set(log.trust.newcomers()) == set(IDS[1:])
 
 
