@@ -11,12 +11,13 @@ from pathlib import Path
 from kingbus.existence import path_exists
 
 
-def replace_file_atomically(path: Path, data: bytes, *, mode: int) -> None:
+def replace_file_atomically(path: Path, data: bytes, *, mode: int, temporary_suffix: str = "new") -> None:
     """Atomically replace the file at `path` with `data`, and fsync the file and its directory. Does blocking I/O.
 
     Raises OSError on failure. The file then has either its complete old content or its complete new content.
+    Writers that may run at the same time need different values of `temporary_suffix`.
     """
-    temporary = path.with_name(f"{path.name}.new")
+    temporary = path.with_name(f"{path.name}.{temporary_suffix}")
     try:
         temporary.unlink(missing_ok=True)
         fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)

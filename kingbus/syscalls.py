@@ -26,8 +26,6 @@ def read_from_page_cache(descriptor: int, buffer: bytearray | memoryview, offset
 
     Raises OSError with EAGAIN if nothing is cached, and with EOPNOTSUPP if the file system does not support such reads.
     """
-    if hasattr(os, "RWF_NOWAIT"):
-        return os.preadv(descriptor, [buffer], offset, os.RWF_NOWAIT)
     room = (ctypes.c_char * len(buffer)).from_buffer(buffer)
     vector = ctypes.byref(_Iovec(ctypes.addressof(room), len(buffer)))
     return _raise_os_error_if_negative(_libc.preadv2(descriptor, vector, 1, ctypes.c_int64(offset), _RWF_NOWAIT))

@@ -28,6 +28,7 @@ from kingbus.archive.time_limits import (
     UPLOAD_STALL_SECONDS_MAX,
 )
 from kingbus.inputs.archive_locations import CREDENTIALS_FILE_BYTES_MAX
+from kingbus.inputs.text_files import TextFileError, read_normalized_text_file
 from kingbus.log import get_logger
 
 RETRY_PAUSE_SECONDS: Final = 1
@@ -85,10 +86,9 @@ class AzureClientProvider:
         text = None
         if self._credentials_file is not None:
             try:
-                with self._credentials_file.open("rb") as file:
-                    text = file.read(CREDENTIALS_FILE_BYTES_MAX).decode("utf-8-sig", errors="replace")
-            except OSError as error:
-                raise ArchiveStorageError(f"archive.credentials-file cannot be read: {error.strerror}") from None
+                text = read_normalized_text_file(self._credentials_file, CREDENTIALS_FILE_BYTES_MAX)
+            except TextFileError as error:
+                raise ArchiveStorageError(f"archive.credentials-file cannot be read: {error}") from None
         login = choose_login(self._endpoint, text, os.environ)
         if self._working_url not in ("", login.url):
             raise ArchiveStorageError("archive.credentials-file names another account, which takes a restart")

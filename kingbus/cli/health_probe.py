@@ -15,7 +15,7 @@ from pathlib import Path
 import yaml
 
 from kingbus.inputs.addresses import DEFAULT_METRICS_PORT, Address
-from kingbus.inputs.text_files import TextFileError, read_normalized_text_file
+from kingbus.inputs.text_files import TextFileError, read_small_file
 
 _REPLY_SECONDS_MAX = 4.0
 _CONFIG_FILE_BYTES_MAX = 1 << 20
@@ -27,7 +27,7 @@ def find_metrics_address(config_file: Path, default: Address) -> Address:
     Return `default` if the file sets none or cannot be used, because a node can run without a file.
     """
     try:
-        text = read_normalized_text_file(config_file, _CONFIG_FILE_BYTES_MAX)
+        text = read_small_file(config_file, _CONFIG_FILE_BYTES_MAX)
         configured = yaml.load(text, Loader=yaml.BaseLoader)["metrics-addr"]  # noqa: S506 - only strings
         address = Address.parse_user_input(str(configured), port=DEFAULT_METRICS_PORT, listens=True)
     except TextFileError, yaml.YAMLError, LookupError, TypeError, ValueError:

@@ -14,7 +14,7 @@ from kingbus.config.messages import problems_from_pydantic_error
 from kingbus.config.model import Config
 from kingbus.config.yaml_file import parse_yaml
 from kingbus.errors import ConfigError, ConfigProblem
-from kingbus.inputs.text_files import TextFileError, read_normalized_text_file
+from kingbus.inputs.text_files import TextFileError, read_small_file
 
 # A configuration file is refused above this size, because it is probably the wrong file.
 CONFIG_FILE_BYTES_MAX = 1 << 20
@@ -65,7 +65,7 @@ def parse(data: Mapping[str, object], *, joins: bool = False, check: ExtraConfig
     return config
 
 
-def parse_text(text: str, *, joins: bool = False, check: ExtraConfigCheck | None = None) -> Config:
+def parse_text(text: str | bytes, *, joins: bool = False, check: ExtraConfigCheck | None = None) -> Config:
     """Parse a node's configuration from YAML text, and validate it with `parse`. Raises ConfigError with every problem
     found.
     """
@@ -89,7 +89,7 @@ def load(path: Path, *, joins: bool = False, check: ExtraConfigCheck | None = No
 
     Raises ConfigError with every problem found, or if the file cannot be read.
     """
-    return parse_text(_read_text(path), joins=joins, check=check)
+    return parse_text(_read_file(path), joins=joins, check=check)
 
 
 def load_sections(path: Path, wanted: Collection[str]) -> Config:
@@ -97,13 +97,13 @@ def load_sections(path: Path, wanted: Collection[str]) -> Config:
 
     The file of a running node may have got a mistake since, or a key for a newer release.
     """
-    data = parse_yaml(_read_text(path))
+    data = parse_yaml(_read_file(path))
     found = data.items() if isinstance(data, dict) else ()
     return parse({key: value for key, value in found if key in wanted or key in _REQUIRED_KEY_PLACEHOLDERS})
 
 
-def _read_text(path: Path) -> str:
+def _read_file(path: Path) -> bytes:
     try:
-        return read_normalized_text_file(path, CONFIG_FILE_BYTES_MAX)
+        return read_small_file(path, CONFIG_FILE_BYTES_MAX)
     except TextFileError as error:
         raise ConfigError([ConfigProblem(key=str(path), message=str(error))]) from None

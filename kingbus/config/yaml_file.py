@@ -11,6 +11,7 @@ import yaml
 from kingbus.config.flaws import find_typo_in_key, find_typo_in_line
 from kingbus.config.messages import strip_value_from_key
 from kingbus.errors import ConfigError, ConfigProblem
+from kingbus.inputs.text_files import NOT_UTF_8_MESSAGE
 from kingbus.inputs.values import UNEXPANDED_VARIABLE_MESSAGE
 
 # The number of YAML nodes is limited, because a few nested aliases can expand to billions of nodes.
@@ -20,18 +21,28 @@ _YAML_NULL_SPELLINGS = frozenset({"", "~", "null", "Null", "NULL"})
 _ALLOWED_YAML_TAGS = frozenset(
     f"tag:yaml.org,2002:{name}" for name in ("str", "int", "float", "bool", "null", "seq", "map")
 )
+_NOT_TEXT = ConfigProblem(key="the file", message=NOT_UTF_8_MESSAGE)
 
 
-def parse_yaml(text: str) -> object:
-    """Parse a YAML document, and return None if it is empty. Raises ConfigError."""
+class _Loader(yaml.BaseLoader):
+    def check_printable(self, data: str) -> None:
+        """Name the line of a control character. PyYAML gives only its offset in the text that it has decoded."""
+        if "\0" in data:  # as in UTF-16 without a byte order mark
+            raise ConfigError([_NOT_TEXT])
+        if found := self.NON_PRINTABLE.search(data):
+            raise _build_config_error_for_line(data.count("\n", 0, found.start()), "has a control character")
+
+
+def parse_yaml(text: str | bytes) -> object:
+    """Parse a YAML document, and return None if it is empty. PyYAML decodes bytes by itself. Raises ConfigError."""
     try:
-        root = yaml.compose(text, Loader=yaml.BaseLoader)
+        root = yaml.compose(text, Loader=_Loader)
     except yaml.MarkedYAMLError as error:
-        marks = [mark.line for mark in (error.problem_mark, error.context_mark) if mark]
-        raise ConfigError([_build_yaml_syntax_problem(text, marks or [0])]) from None
-    except yaml.reader.ReaderError as error:
-        line = text.count("\n", 0, error.position)
-        raise _build_config_error_for_line(line, "has a control character") from None
+        marks = [mark for mark in (error.problem_mark, error.context_mark) if mark]
+        decoded = (marks[0].buffer or "").strip("\ufeff\0") if marks else ""
+        raise ConfigError([_build_yaml_syntax_problem(decoded, [each.line for each in marks] or [0])]) from None
+    except yaml.reader.ReaderError:
+        raise ConfigError([_NOT_TEXT]) from None
     except yaml.YAMLError, ValueError, OverflowError, RecursionError:
         raise ConfigError([ConfigProblem(key="the file", message="not valid YAML")]) from None
     return _Document().value(root, 0) if root is not None else None
@@ -42,7 +53,7 @@ def _build_yaml_syntax_problem(text: str, marks: list[int]) -> ConfigProblem:
 
     The parser often notices a mistake only in the next line that is not a comment.
     """
-    lines = [re.sub(r"(^| )#.*", "", line) for line in text.split("\n")]
+    lines = [re.sub(r"(^| )#.*", "", line) for line in text.splitlines()]
     before = [at for at, line in enumerate(lines[: marks[0]]) if line.strip()][-1:]
     for at in (*marks, *before):
         if at < len(lines) and (flaw := find_typo_in_line(lines[at])):

@@ -1,20 +1,15 @@
 """Reads small text files that users create, such as configuration, password, token and key files, tolerating the
-encodings and line endings of different editors.
+byte order marks and line endings of different editors.
 """
 
-import codecs
+import io
 import os
 from pathlib import Path
+from typing import Final
 
 from kingbus.errors import KingbusError
 
-_ENCODINGS_BY_BOM = (
-    # Test for UTF-32 first, because its byte order mark begins with that of UTF-16.
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
+NOT_UTF_8_MESSAGE: Final = "is not text in UTF-8; save the file in that encoding"
 
 
 class TextFileError(KingbusError):
@@ -24,11 +19,14 @@ class TextFileError(KingbusError):
 
 
 def read_normalized_text_file(path: Path, bytes_max: int) -> str:
-    """Read a text file, dropping a byte order mark and turning all line ends into line feeds.
-
-    The encoding is UTF-8 unless a byte order mark says otherwise, as in files that PowerShell writes. Raises
+    """Read a file in UTF-8, dropping a byte order mark and turning all line ends into line feeds. Raises
     TextFileError.
     """
+    return decode_text(read_small_file(path, bytes_max))
+
+
+def read_small_file(path: Path, bytes_max: int) -> bytes:
+    """Read a file, which may be a pipe. Raises TextFileError."""
     try:
         with path.open("rb") as file:
             raw = file.read(bytes_max + 1)
@@ -40,11 +38,15 @@ def read_normalized_text_file(path: Path, bytes_max: int) -> str:
         raise TextFileError(
             f"is larger than {bytes_max} bytes, too large for a configuration or secret; is it the right file?"
         )
-    encoding = next((name for mark, name in _ENCODINGS_BY_BOM if raw.startswith(mark)), "utf-8")
+    return raw
+
+
+def decode_text(raw: bytes, errors: str = "strict") -> str:
+    """Decode the content of a file as `read_normalized_text_file` does. Raises TextFileError."""
     try:
-        text = raw.decode(encoding)
+        text = io.TextIOWrapper(io.BytesIO(raw), encoding="utf-8-sig", errors=errors).read()
     except UnicodeDecodeError:
-        raise TextFileError("is not text in UTF-8; save the file in that encoding") from None
+        raise TextFileError(NOT_UTF_8_MESSAGE) from None
     if "\0" in text:
-        raise TextFileError("is not text in UTF-8: the file has NUL bytes, as UTF-16 files do")
-    return text.lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
+        raise TextFileError(NOT_UTF_8_MESSAGE)
+    return text

@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from kingbus.errors import KingbusError
+from kingbus.inputs.text_files import TextFileError, decode_text, read_small_file
 from kingbus.syscalls import create_memory_file
 
 X509NameTuple: TypeAlias = tuple[tuple[tuple[str, str], ...], ...]
@@ -34,7 +35,6 @@ _PEM_CRL_PATTERN = re.compile(rb"-----BEGIN X509 CRL-----.*?-----END X509 CRL---
 _PEM_BEGIN_PATTERN = re.compile(rb"^-----BEGIN ([A-Z0-9 ]+)-----", re.MULTILINE)
 _PEM_END_PATTERN = re.compile(rb"^-----END [A-Z0-9 ]+-----", re.MULTILINE)
 _PEM_CERTIFICATE_LABELS = frozenset({b"CERTIFICATE", b"X509 CERTIFICATE", b"TRUSTED CERTIFICATE"})
-_BYTE_ORDER_MARKS = (b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")
 _DER_SEQUENCE_TAG = b"\x30"
 _KEY_MISMATCH_REASONS = frozenset({"KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"})
 """OpenSSL's reasons for a key that does not belong to the certificate."""
@@ -300,25 +300,17 @@ def _refuse_passphrase_prompt() -> str:
 
 def _read_pem_file(path: Path, part: str) -> bytes:
     try:
-        with path.open("rb") as file:
-            text = file.read(PEM_FILE_BYTES_MAX + 1)
-    except OSError as error:
-        raise CertificateError(part, f"{path}: {error.strerror}") from None
-    # `open` raises ValueError for a path with a NUL character, which can come from the TLS options that a user
-    # configured for a source server.
-    except ValueError as error:
+        raw = read_small_file(path, PEM_FILE_BYTES_MAX)
+        if raw.startswith(_DER_SEQUENCE_TAG):
+            raise CertificateError(
+                part, f"{path} is binary (DER or PKCS #12), not PEM; convert it with: openssl x509, pkey or pkcs12"
+            )
+        text = decode_text(raw, errors="replace")  # Comments may be in any encoding.
+    except TextFileError as error:
         raise CertificateError(part, f"{path}: {error}") from None
-    if len(text) > PEM_FILE_BYTES_MAX:
-        raise CertificateError(part, f"{path} is larger than {PEM_FILE_BYTES_MAX} bytes")
     if not text.strip():
         raise CertificateError(part, f"{path} is empty")
-    if text.startswith(_BYTE_ORDER_MARKS):
-        raise CertificateError(part, f"{path} begins with a byte order mark (BOM); save it as plain text without one")
-    if text.startswith(_DER_SEQUENCE_TAG):
-        raise CertificateError(
-            part, f"{path} is binary (DER or PKCS #12), not PEM; convert it with: openssl x509, pkey or pkcs12"
-        )
-    return text
+    return text.encode()
 
 
 def _has_certificate(text: bytes) -> bool:

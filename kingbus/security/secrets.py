@@ -35,7 +35,7 @@ NONCE_BYTES = 12
 SECRET_FILE_BYTES_MAX = 4096
 """The size limit for a file with keys or with an access token."""
 PASSWORD_FILE_BYTES_MAX = 512 << 10
-"""Leaves room for the longest password in any encoding, and for the former ones on further lines."""
+"""Leaves room for the longest password, and for the former ones on further lines."""
 
 SOURCE_PASSWORD_CIPHER_CONTEXT = "source-password"
 FORWARDING_PASSWORD_CIPHER_CONTEXT = "queries-password"

@@ -16,7 +16,6 @@ TLS_HANDSHAKE_RECORD_TYPE: Final = 0x16
 _ACCEPTS_AT_ONCE: Final = 32
 _HELLO_BYTES_MAX: Final = 4096
 _HTTP_ALPN_ENTRY: Final = b"\x08http/1.1"
-_CLOSED_BY_PEER: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 
 
 class Turnstile:
@@ -103,7 +102,7 @@ def _is_abandoned(accepted: socket.socket) -> bool:
 
 def _is_closed_by_peer(descriptor: int) -> bool:
     closed = select.poll()
-    closed.register(descriptor, _CLOSED_BY_PEER)
+    closed.register(descriptor, select.POLLRDHUP)
     return bool(closed.poll(0))
 
 

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 from kingbus.cli.common.cluster_identity import ClusterIdentity
 from kingbus.cli.common.errors import UsageError
+from kingbus.durable_files import replace_file_atomically
 from kingbus.security.file_permissions import is_private_file, make_private_hint
 
 if TYPE_CHECKING:
@@ -189,7 +190,6 @@ def write_logins_file(logins: StoredClusterLogins) -> Path:
     file = logins_file_path()
     if file is None:
         raise UsageError("the login cannot be stored, because this user has no home directory", hint=_OTHER_FILE_HINT)
-    temporary = file.with_name(f"{file.name}.{os.getpid()}")
     entries = [asdict(each) for each in logins.all]
     # Store the newer fields under separate top-level JSON keys, because older kingbus versions reject a login
     # object that has an unknown field.
@@ -198,12 +198,7 @@ def write_logins_file(logins: StoredClusterLogins) -> Path:
     text = json.dumps({"logins": entries} | ({"identities": ids, "announced": announced} if ids else {}), indent=2)
     try:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-        with os.fdopen(descriptor, "w", encoding="utf-8") as opened:
-            opened.write(text + "\n")
-        temporary.replace(file)
+        replace_file_atomically(file, f"{text}\n".encode(), mode=0o600, temporary_suffix=str(os.getpid()))
     except OSError as error:
-        with suppress(OSError):
-            temporary.unlink()
         raise UsageError(f"{file}: {error.strerror}", hint=_OTHER_FILE_HINT) from None
     return file

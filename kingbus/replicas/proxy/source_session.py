@@ -33,7 +33,6 @@ _OPTIONAL_LOGIN_TIMEOUT_SECONDS: Final = 2.0
 itself. It is short because the CDC tool Maxwell gives up unless its binlog stream starts within 3 s.
 """
 _DEFERRED_SET_COMMANDS_BYTES_MAX: Final = 16 << 10
-_POLL_HANGUP_FLAG: Final = getattr(select, "POLLRDHUP", select.POLLHUP)
 COMMANDS_WITHOUT_ANSWER: Final = frozenset({Command.STMT_CLOSE, Command.STMT_SEND_LONG_DATA})
 
 
@@ -276,7 +275,7 @@ class SourceSession:
         The client's socket is polled, because nothing reads it while the relay waits for the source.
         """
         poll = select.poll()
-        poll.register(self._socket.fileno(), _POLL_HANGUP_FLAG)
+        poll.register(self._socket.fileno(), select.POLLRDHUP)
         while True:
             with trio.move_on_after(_DISCONNECT_CHECK_SECONDS):
                 await self._access.changed().wait()

@@ -1,10 +1,9 @@
 """System calls work on a Python whose `os` lacks them."""
 
+import errno
 import os
 import re
 from pathlib import Path
-
-import pytest
 
 import kingbus
 from kingbus.syscalls import create_memory_file, read_from_page_cache
@@ -18,13 +17,12 @@ def outcome(descriptor: int, offset: int) -> bytes | int | None:
         return error.errno
 
 
-def test_cached_read_returns_the_same_data_when_rwf_nowait_is_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_read_returns_the_files_data_or_the_error() -> None:
     with Path(__file__).open("rb") as file:
-        size = len(file.read())
-        reads = [(file.fileno(), offset) for offset in (0, 3, size - 1, 1 << 33)] + [(-1, 0)]
-        expected = [outcome(*each) for each in reads]
-        monkeypatch.delattr(os, "RWF_NOWAIT", raising=False)
-        assert [outcome(*each) for each in reads] == expected
+        data = file.read()
+        for offset in (0, 3, len(data) - 1, 1 << 33):
+            assert outcome(file.fileno(), offset) in {data[offset : offset + 4], errno.EOPNOTSUPP}
+    assert outcome(-1, 0) == errno.EBADF
 
 
 def test_memory_file_descriptor_is_not_inheritable() -> None:
@@ -32,7 +30,7 @@ def test_memory_file_descriptor_is_not_inheritable() -> None:
         assert not os.get_inheritable(file.fileno())
 
 
-def test_only_the_syscalls_module_uses_platform_specific_os_functions() -> None:
+def test_no_module_uses_platform_specific_os_functions() -> None:
     optional = re.compile(r"\bos\.(RWF_|MFD_|memfd_|pidfd_|copy_file_range|getrandom|statx)")
     modules = Path(kingbus.__file__).parent.rglob("*.py")
-    assert [each.name for each in modules if optional.search(each.read_text())] == ["syscalls.py"]
+    assert [each.name for each in modules if optional.search(each.read_text())] == []

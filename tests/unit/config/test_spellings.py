@@ -25,8 +25,6 @@ ENCODINGS: dict[str, Callable[[str], bytes]] = {
     "bom": lambda text: text.encode("utf-8-sig"),
     "crlf": lambda text: text.replace("\n", "\r\n").encode(),
     "cr": lambda text: text.replace("\n", "\r").encode(),
-    "utf-16": lambda text: text.replace("\n", "\r\n").encode("utf-16"),
-    "utf-16-be": lambda text: ("\ufeff" + text).encode("utf-16-be"),
     "no-last-line-end": lambda text: text.rstrip().encode(),
     "empty-lines": lambda text: (text + "\n \n").encode(),
 }
@@ -58,9 +56,34 @@ def test_config_and_secret_files_parse_the_same_in_every_supported_encoding(tmp_
     assert ClusterKeyring.load(file) == key
 
 
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_configuration_with_a_byte_order_mark_is_read_and_its_mistakes_are_found(tmp_path: Path, encoding: str) -> None:
+    def load(text: str) -> config.Config:
+        (file := tmp_path / "file").write_bytes(f"\ufeff{text}".replace("\n", "\r\n").encode(encoding))
+        return config.load(file)
+
+    assert load(CLEAN) == config.parse_text(CLEAN)
+    for wrong in (f"{BASE}\tlog-level: warn\n", f"{BASE}log-level: \a\n", f"name:n1\n{BASE}"):
+        with pytest.raises(ConfigError) as caught:
+            load(wrong)
+        assert str(caught.value) == refusal(wrong)
+
+
+@pytest.mark.parametrize("encoding", ["latin-1", "utf-16-le", "utf-32"])
+def test_configuration_in_another_encoding_is_rejected_with_the_cause(tmp_path: Path, encoding: str) -> None:
+    (tmp_path / "file").write_bytes(f"# für Köln\n{CLEAN}".encode(encoding))
+    with pytest.raises(ConfigError, match="is not text in UTF-8"):
+        config.load(tmp_path / "file")
+
+
 @pytest.mark.parametrize(
     ("content", "cause"),
-    [("word\n".encode("utf-16-le"), "UTF-16"), ("wörd\n".encode("latin-1"), "UTF-8"), (b"\nword\n", "empty line")],
+    [
+        ("word\n".encode("utf-16"), "UTF-8"),
+        ("word\n".encode("utf-16-le"), "UTF-8"),
+        ("wörd\n".encode("latin-1"), "UTF-8"),
+        (b"\nword\n", "empty line"),
+    ],
 )
 def test_malformed_password_file_is_rejected_with_the_cause(tmp_path: Path, content: bytes, cause: str) -> None:
     """Instead of being read as another password."""

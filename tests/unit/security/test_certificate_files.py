@@ -34,8 +34,8 @@ def der(file: Path) -> None:
     file.write_bytes(found.public_bytes(Encoding.DER))
 
 
-def with_bom(file: Path) -> None:
-    file.write_bytes(b"\xef\xbb\xbf" + file.read_bytes())
+def in_utf_16(file: Path) -> None:
+    file.write_text(file.read_text(), encoding="utf-16")
 
 
 def damage(file: Path) -> None:
@@ -50,10 +50,18 @@ def cut_off(file: Path) -> None:
 def test_a_path_with_a_null_byte_is_a_certificate_error() -> None:
     """The log may name one for a source, and then every member looks for it."""
     path = Path("a\0b")
-    with pytest.raises(CertificateError, match="embedded null"):
+    with pytest.raises(CertificateError, match="invalid character"):
         CertificateFileReloader(
             "tls.source", [path], lambda: read_ca_bundle(path), CaCertificateBundle.validity_problem
         )
+
+
+def test_a_byte_order_mark_windows_line_ends_and_comments_in_latin_1_change_nothing(tmp_path: Path) -> None:
+    cert, key = issue(tmp_path)
+    chain = read_certificate_and_key(cert, key).chain
+    for file in (cert, key):
+        file.write_bytes(b"\xef\xbb\xbf" + file.read_bytes().replace(b"\n", b"\r\n") + b"# K\xf6ln\r\n")
+    assert read_certificate_and_key(cert, key).chain == read_ca_bundle(cert).chain == chain
 
 
 def test_a_certificate_that_only_openssl_can_parse_is_still_used(tmp_path: Path) -> None:
@@ -72,7 +80,7 @@ def test_a_certificate_that_only_openssl_can_parse_is_still_used(tmp_path: Path)
         (lambda file: file.write_text(""), "is empty"),
         (lambda file: file.write_text("hello"), "holds nothing in PEM form"),
         (lambda file: file.write_bytes(b"a" * (2 << 20)), "is larger than"),
-        (with_bom, "byte order mark"),
+        (in_utf_16, "is not text in UTF-8"),
         (damage, "cannot be used"),
         (cut_off, "is not complete: it ends in the middle of a"),
     ],

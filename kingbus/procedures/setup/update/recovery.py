@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 
 from kingbus.config import parse_text
 from kingbus.config.installed import RECEIPT
+from kingbus.inputs.text_files import TextFileError, decode_text
 from kingbus.procedures.setup.folder import bundle, contents, folder_files
 from kingbus.procedures.setup.folder.bundle import Bundle
 from kingbus.procedures.setup.folder.changes import next_revision
@@ -66,7 +67,9 @@ def _read_files(tar: Path) -> dict[str, str]:
                 name = entry.name.removeprefix("./")
                 is_plain = entry.isreg() and not entry.issparse() and 0 <= entry.size <= bundle.BYTES_MAX
                 if name in {RECEIPT, RECORD, *bundle.MODES} and is_plain and (content := archive.extractfile(entry)):
-                    files[name] = content.read().decode()
+                    files[name] = decode_text(content.read())
+    except TextFileError as error:
+        raise SetupError(f"{name} in {tar} {error}") from None
     except tarfile.TarError, OverflowError, RecursionError, UnicodeDecodeError:
         raise SetupError(
             f"{tar} is missing, or is no whole tar file of at most {bundle.BYTES_MAX >> 20} MB", hint=hint
@@ -86,12 +89,13 @@ def _build_folder(files: dict[str, str], *, what: str) -> Folder:
     keys, revision = parse_keys(files[bundle.CLUSTER_KEY], what=f"{bundle.CLUSTER_KEY} in {what}"), next_revision()
     nodes = [each for each in dict.fromkeys([*others, own]) if is_plain_host(each.host)]
     admin = config.auth.first_admin or "admin"
+    admin_password = files.get(bundle.ADMIN_PASSWORD, "").partition("\n")[0]
     site = contents.generate_site(keys, flavor="", servers=(), nodes=nodes, user=admin, target_tls="preferred")
     site = replace(
         site,
         cluster=cluster,
         relay=Account(RELAY_USER, Secret("")),
-        admin=Account(admin, Secret(_first_line(files.get(bundle.ADMIN_PASSWORD, ""))) or site.admin.password),
+        admin=Account(admin, Secret(admin_password) or site.admin.password),
         secrets_revision=delivered.secrets_revision,
     )
     if bundle.RELAY_ONLY in files:
@@ -122,10 +126,10 @@ def _with_guard_logins(site: Site, files: dict[str, str]) -> Site:
     environment, password = files[bundle.GUARD_ENVIRONMENT], files[bundle.GUARD_PASSWORD]
     user = re.search(r"(?m)^GUARD_OPTIONS=.*--as[ =]([^\s\"']+)", environment)
     mode = re.search(r"(?m)^KINGBUS_TARGET_TLS=\W?([\w-]+)", environment)
-    guard_name, _, guard_password = _first_line(files[bundle.GUARD_TOKEN]).partition(":")
+    guard_name, _, guard_password = files[bundle.GUARD_TOKEN].partition("\n")[0].partition(":")
     return replace(
         site,
-        guard=Account(user[1] if user else GUARD_USER, Secret(_first_line(password))),
+        guard=Account(user[1] if user else GUARD_USER, Secret(password.partition("\n")[0])),
         guard_admin=Account(guard_name, Secret(guard_password)),
         target_tls=mode[1] if mode else "preferred",
         secrets_revision=max(site.secrets_revision, LoginFile.parse(password).revision),
@@ -139,7 +143,3 @@ def _leave_root(files: dict[str, str], key_file: str) -> None:
         files[bundle.NODE_CONFIG] = change_values(files[bundle.NODE_CONFIG], lambda value: value.replace(root, "/"))
         if bundle.GUARD_ENVIRONMENT in files:
             files[bundle.GUARD_ENVIRONMENT] = files[bundle.GUARD_ENVIRONMENT].replace(root, "/")
-
-
-def _first_line(text: str) -> str:
-    return text.partition("\n")[0].removesuffix("\r")
