@@ -141,22 +141,6 @@ LATENCY = tuple(
 )
 LATENCY += (Row(name=FAST_PATH_SHARE, unit="%", is_compared=False),)
 
-SYNC_MILLISECONDS = (0.0, 0.6, 2.0, 5.0)
-"""0 is the disk as it is."""
-SLOW_SYNC_UNITS = {"added p50": "ms", "added p99": "ms", "fast path": "%", "leader CPU": "ms", "follower CPU": "ms"}
-
-
-def slow_sync_name(figure: str, milliseconds: float) -> str:
-    """The row of a figure with syncs that take so long."""
-    return f"{figure}, sync {milliseconds:g} ms" if milliseconds else f"{figure}, this disk"
-
-
-SLOW_SYNC = tuple(
-    Row(name=slow_sync_name(figure, sync), unit=unit, is_compared=unit != "%")
-    for figure, unit in SLOW_SYNC_UNITS.items()
-    for sync in SYNC_MILLISECONDS
-)
-
 CLIENTS = {1: None, 16: 1.5, 64: 1.2}
 """Numbers of clients, with the target for their commits relative to a MySQL replica's."""
 BY_REPLICA, BY_RELAY, MEMBER_DOWN = "a MySQL replica", "3 nodes", "2 of 3 nodes"
@@ -220,22 +204,12 @@ FAILOVER = (
     ),
 )
 
-IDLE_CPU = "CPU of an idle node"
-IDLE = (Row(name=IDLE_CPU, unit="%"),)
-
 START_SHORT = "cold start, 1/8 of the log"
 START_WHOLE = "cold start, whole log"
 STARTUP = (
     Row(name=START_SHORT),
     # The start should not depend on the log's size; a fifth is allowed for noise.
     Row(name=START_WHOLE, how=How.FACTOR, reference=START_SHORT, target=1.2),
-)
-
-CATCH_UP = "three learners catch up"
-LOOP_TURN = "longest turn of the leader's loop"
-CATCHING_UP = (
-    Row(name=CATCH_UP, reads=3),
-    Row(name=LOOP_TURN, unit="ms", how=How.LIMIT, target=50.0, takes_longest=True, by_turn=False),
 )
 
 REPLICAS_ATTACHED = 1000
@@ -274,42 +248,6 @@ AT_REST = tuple(
     Row(name=at_rest_name(what, form), unit=unit)
     for what, unit in (("ingest", "s"), ("dump", "s"), ("on disk", "%"))
     for form in FORMS_AT_REST
-)
-
-INTERVALS = 100_000
-SINGLE, MANY = "a single interval", f"{INTERVALS:,} intervals"
-SETS = {SINGLE: 1, MANY: INTERVALS}
-"""The GTID sets that the sources start with, by the number of intervals."""
-
-
-def gtids_name(what: str, which: str) -> str:
-    """The row of a measurement with such a set."""
-    return f"{what}, {which}"
-
-
-_OF_SETS = (
-    # Within 10 %: as fast, or as much of a CPU.
-    ("ingest", "s", How.SPEED, 0.9),
-    ("dump as a replica", "s", How.SPEED, None),
-    ("CPU of a transaction", "µs", How.FACTOR, 1.1),
-    # Once for each connection, so not judged by a rate.
-    ("order to pull to first file", "ms", How.TOLD, None),
-    ("dump command to first byte", "ms", How.TOLD, None),
-    ("the source's own dump", "s", How.TOLD, None),
-)
-GTIDS = tuple(
-    Row(name=gtids_name(what, SINGLE), unit=unit, is_reference=what == "the source's own dump")
-    if which == SINGLE
-    else Row(
-        name=gtids_name(what, MANY),
-        unit=unit,
-        is_reference=what == "the source's own dump",
-        how=how,
-        reference=gtids_name(what, SINGLE) if how is not How.TOLD else "",
-        target=target,
-    )
-    for what, unit, how, target in _OF_SETS
-    for which in SETS
 )
 
 LARGE_ROW_PLAIN = "commit of a 16 MB row, semi-sync"
@@ -375,72 +313,27 @@ COMMITTED = (
     _LEADER_MEMORY,
 )
 
-RESUMES, STAYS = "silence of a replica that reconnects", "silence of a follower's replica"
-RESUME = tuple(
-    Row(
-        name=f"{series}, {'longest' if is_longest else 'median'}",
-        series=series,
-        how=How.LIMIT,
-        target=0.5,
-        takes_longest=is_longest,
-        by_turn=False,
-    )
-    for series in (RESUMES, STAYS)
-    for is_longest in (False, True)
-)
-
-READERS_RATE, SEARCH_RATE = "rate of all readers", "rate of the search"
-
-
-def beside_name(share: str, has_readers: bool) -> str:
-    """The row of a percentile (`p50`) of commits."""
-    return f"commit {share} {'with' if has_readers else 'without'} readers"
-
-
-READERS_AND_COMMITS = (
-    Row(name=beside_name("p50", False), unit="ms", by_turn=False),
-    Row(name=beside_name("p50", True), unit="ms", by_turn=False),
-    Row(name=beside_name("p99", False), unit="ms", by_turn=False),
-    Row(
-        name=beside_name("p99", True),
-        unit="ms",
-        how=How.FACTOR,
-        reference=beside_name("p99", False),
-        target=2.0,
-        by_turn=False,
-    ),
-    Row(name=READERS_RATE, unit="MB/s", is_compared=False),
-    Row(name=SEARCH_RATE, unit="MB/s", is_compared=False),
-    _LEADER_MEMORY,
-)
-
 MEMORY = (
     Row(name="anonymous memory of a node", unit="MB", how=How.LIMIT, target=250.0, takes_longest=True, by_turn=False),
 )
 
 WORKLOADS = ("small", "rows", "mixed")
-COMMITTED_PARTS = ("committed-small", "committed-mixed")
+COMMITTED_PART = "committed-small"
 CASES = {
-    **dict.fromkeys(COMMITTED_PARTS, "a relay that keeps up; s and MB/s are of CPU time"),
-    **dict.fromkeys((*WORKLOADS, "at-rest", "gtids"), "large entries, of a relay that catches up"),
+    COMMITTED_PART: "a relay that keeps up; s and MB/s are of CPU time",
+    **dict.fromkeys((*WORKLOADS, "at-rest"), "large entries, of a relay that catches up"),
 }
 """Which log a part is about, for its title."""
 PARTS: dict[str, tuple[Row, ...]] = {
     **{name: MIXED if name == "mixed" else THROUGHPUT for name in WORKLOADS},
     "latency": LATENCY,
-    "slow-sync": SLOW_SYNC,
     "semi-sync": COMMITS,
     "replicas": REPLICAS,
     "large-row": LARGE_ROW,
     "failover": FAILOVER,
-    "idle": IDLE,
     "startup": STARTUP,
-    "catch-up": CATCHING_UP,
     "at-rest": AT_REST,
-    "gtids": GTIDS,
-    **dict.fromkeys(COMMITTED_PARTS, COMMITTED),
-    "resume": RESUME,
-    "readers-and-commits": READERS_AND_COMMITS,
+    COMMITTED_PART: COMMITTED,
 }
 WHOLE_RUN = "memory"
 """Not a part that is run, but a summary of the others."""

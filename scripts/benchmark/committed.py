@@ -1,9 +1,9 @@
 """What reading a log costs if it was stored as it was committed, and as large entries.
 
-At scale 1 the small log has 200,000 one-row transactions (`--entries`) in twenty tables. The mixed
-one has as many bytes, with large rows among them. Committing them one by one would take too long,
-so the source's file is filled with copies, and a fixture writes the entries as the receiver would.
-A second node pulls the finished file. Both are measured once their background work is done.
+At scale 1 the log has 200,000 one-row transactions (`--entries`) in twenty tables. Committing them
+one by one would take too long, so the source's file is filled with copies, and a fixture writes the
+entries as the receiver would. A second node pulls the finished file. Both are measured once their
+background work is done.
 
 Seconds are CPU time of the node, or of the source. The benchmark sends the commands' requests
 itself, so their start does not count.
@@ -34,7 +34,6 @@ from scripts.benchmark.committed_logs import (
     BUSY_TABLE,
     QUIET_TABLE,
     SETTLE_SECONDS_MAX,
-    TRANSACTION_BYTES,
     Shop,
     StoredShop,
     has_notes,
@@ -66,14 +65,11 @@ _USER, _PASSWORD = "one-table", "a-twentieth-of-the-rows"
 Reader = Callable[[IsOver], Answer]
 
 
-def measure(
-    kind: str, products: Sequence[Product], turns: int, directory: Path, *, entries: int, row_seconds: float
-) -> Measured:
-    """One node. A mixed log has as many bytes as a small one of so many entries."""
-    measured = Measured(part=f"committed-{kind}", series={product.name: Series() for product in products})
-    count = entries * TRANSACTION_BYTES["small"] // TRANSACTION_BYTES[kind]
+def measure(products: Sequence[Product], turns: int, directory: Path, *, entries: int, row_seconds: float) -> Measured:
+    """One node."""
+    measured = Measured(part=catalogue.COMMITTED_PART, series={product.name: Series() for product in products})
     with make_source(directory / "source") as source:
-        stored = StoredShop(source, directory, products, count=1, settings=SETTINGS, kind=kind, transactions=count)
+        stored = StoredShop(source, directory, products, settings=SETTINGS, transactions=entries)
         measured.load = stored.shop.load
         source.restart()  # closes the file, and lets the source serve all of it
         answers: dict[str, Answer] = {}

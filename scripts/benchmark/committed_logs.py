@@ -20,10 +20,10 @@ from tests.support.servers import MySQLServer
 from tests.support.waiting import wait_for
 
 QUIET_TABLE, BUSY_TABLE = "shop.prices", "shop.t0"
-TRANSACTION_BYTES = {"small": 468, "mixed": 2530}
-"""On average, by the kind of log."""
+TRANSACTION_BYTES = 468
+"""On average."""
 FILE_BYTES_MAX = 1_030_000_000
-"""The source begins a new file at 1 GiB, and some parts go on writing."""
+"""The source begins a new file at 1 GiB."""
 SETTLE_SECONDS_MAX = 1800.0
 _TABLES = 20
 _ROUND = 100
@@ -60,26 +60,23 @@ class StoredShop:
         directory: Path,
         products: Sequence[Product],
         *,
-        count: int,
         settings: Mapping[str, object],
-        kind: str,
         transactions: int,
-        semi_sync: bool = False,
     ) -> None:
         """The last product creates the cluster: the first one can open an older commit's."""
         self._settings, self._products = settings, products
         self._kept = directory / "kept"
-        self._cluster = KingbusCluster(directory, count=count, settings=settings, program=products[-1].program)
-        _make_schema(source, kind)
+        self._cluster = KingbusCluster(directory, count=1, settings=settings, program=products[-1].program)
+        _make_schema(source)
         with self._cluster as cluster:
-            cluster.start_receiver(source, semi_sync=semi_sync)
+            cluster.start_receiver(source)
             cluster.start_listeners()
             cluster.wait_for_gtids(source.gtid_executed(), source)
             wait_idle(cluster.nodes)
             halt(cluster)
-        self.shop = _write(source, kind, transactions)
+        self.shop = _write(source, transactions)
         size = self.shop.load.binlog_bytes / 1e6
-        say(f"storing {self.shop.load.transactions} {kind} transactions, {size:.0f} MB")
+        say(f"storing {self.shop.load.transactions} transactions, {size:.0f} MB")
         store_as_committed(cluster, source)
         self._kept.mkdir()
         for node in cluster:
@@ -100,7 +97,7 @@ class StoredShop:
             shutil.rmtree(node.data_dir)
 
 
-def _make_schema(source: MySQLServer, kind: str) -> None:
+def _make_schema(source: MySQLServer) -> None:
     run = source.execute
     make_tables(source)
     repeated_binlog.prepare(source)
@@ -108,31 +105,25 @@ def _make_schema(source: MySQLServer, kind: str) -> None:
     for name in (QUIET_TABLE, *(f"shop.t{number}" for number in range(_TABLES))):
         run(f"CREATE TABLE {name} (id INT AUTO_INCREMENT PRIMARY KEY, n INT, v VARCHAR(200))")
         run(f"INSERT INTO {name} (n, v) VALUES " + ",".join(["(0, SHA2(RAND(), 512))"] * 200))
-    run("CREATE TABLE shop.documents (id INT AUTO_INCREMENT PRIMARY KEY, v BLOB)")
-    body = "".join(f"{_transaction(kind, place)};" for place in range(_ROUND))
+    body = "".join(f"{_transaction(place)};" for place in range(_ROUND))
     run(f"CREATE PROCEDURE shop.work(k INT) WHILE k > 0 DO {body} SET k = k - 1; END WHILE")
 
 
-def _transaction(kind: str, place: int) -> str:
-    """Two inserts for each update; a mixed log has ten larger ones in a hundred instead."""
+def _transaction(place: int) -> str:
+    """Two inserts for each update."""
     table = f"shop.t{place % _TABLES}"
     insert = f"INSERT INTO {table} (n, v) VALUES (k, SHA2(RAND(), 512))"
-    if kind == "mixed" and place % 10 == 9:
-        pieces = ",".join(["HEX(RANDOM_BYTES(1000))"] * (8 if place == 99 else 4))
-        document = f"INSERT INTO shop.documents (v) VALUES (CONCAT({pieces}))"
-        statements = {49: [insert] * 64, 99: [document] * 8}.get(place, [document])
-        return ";".join(["START TRANSACTION", *statements, "COMMIT"])
     return insert if place % 3 else f"UPDATE {table} SET n = n + 1 WHERE id = 11 + k MOD 150"
 
 
-def _write(source: MySQLServer, kind: str, transactions: int) -> Shop:
+def _write(source: MySQLServer, transactions: int) -> Shop:
     """The mistake, and then three stretches of work, each ending with the quiet table."""
     name, position = source.binlog_position()
     source.execute(f"DELETE FROM {QUIET_TABLE} WHERE id <= 10")
     mistake = number_of(source.gtid_executed())
     source.execute("CREATE TABLE shop.drafts (id INT)")
     rounds = max(1, round(transactions / 3 / _ROUND))
-    sample = min(rounds, _SAMPLE_BYTES // (_ROUND * TRANSACTION_BYTES[kind]))
+    sample = min(rounds, _SAMPLE_BYTES // (_ROUND * TRANSACTION_BYTES))
     copies, rest = divmod(rounds - sample, sample)
     for _ in range(3):
         _, start = source.binlog_position()

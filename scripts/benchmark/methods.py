@@ -1,40 +1,18 @@
 """The help of one part: its method, which is its module's docstring, and its rows."""
 
-from scripts.benchmark import (
-    at_rest,
-    catchup,
-    commits,
-    committed,
-    failover,
-    gtids,
-    idle,
-    large_row,
-    latency,
-    readers_and_commits,
-    replicas,
-    resume,
-    slow_sync,
-    startup,
-    throughput,
-)
-from scripts.benchmark.catalogue import COMMITTED_PARTS, PARTS, WORKLOADS, How, Row, floors_of
+from scripts.benchmark import at_rest, commits, committed, failover, large_row, latency, replicas, startup, throughput
+from scripts.benchmark.catalogue import COMMITTED_PART, PARTS, WORKLOADS, How, Row, floors_of
 
 _MODULES = {
     **dict.fromkeys(WORKLOADS, throughput),
-    **dict.fromkeys(COMMITTED_PARTS, committed),
+    COMMITTED_PART: committed,
     "latency": latency,
-    "slow-sync": slow_sync,
     "semi-sync": commits,
     "replicas": replicas,
     "large-row": large_row,
     "failover": failover,
-    "idle": idle,
     "startup": startup,
-    "catch-up": catchup,
     "at-rest": at_rest,
-    "gtids": gtids,
-    "resume": resume,
-    "readers-and-commits": readers_and_commits,
 }
 _TARGETS = {
     How.SPEED: 'at least {0.target:g} times as fast as "{0.reference}"',

@@ -15,24 +15,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from scripts.benchmark import (
-    at_rest,
-    catchup,
-    commits,
-    committed,
-    failover,
-    gtids,
-    idle,
-    large_row,
-    latency,
-    readers_and_commits,
-    replicas,
-    resume,
-    slow_sync,
-    startup,
-    throughput,
-)
-from scripts.benchmark.catalogue import COMMITTED_PARTS, PARTS, REPLICAS_ATTACHED, WHOLE_RUN
+from scripts.benchmark import at_rest, commits, committed, failover, large_row, latency, replicas, startup, throughput
+from scripts.benchmark.catalogue import COMMITTED_PART, PARTS, REPLICAS_ATTACHED, WHOLE_RUN
 from scripts.benchmark.committed_logs import FILE_BYTES_MAX, TRANSACTION_BYTES
 from scripts.benchmark.comparison import compare
 from scripts.benchmark.figures import Load, peaks, summarize
@@ -51,50 +35,27 @@ _CALM_LOAD = 0.5
 
 def measure(part: str, given: argparse.Namespace, products: Sequence[Product], directory: Path) -> Measured:
     """Run one part in a directory of its own."""
-    if part in {*COMMITTED_PARTS, "resume", "readers-and-commits"}:
-        return _measure_as_committed(part, given, products, directory)
     turns, scale = given.turns, given.scale
+    if part == COMMITTED_PART:
+        return committed.measure(products, turns, directory, entries=given.entries, row_seconds=given.row_seconds)
     loads = {workload.name: workload for workload in workloads(scale)}
     if part in loads:
         return throughput.measure(loads[part], products, turns, directory)
     if part == "latency":
         count = max(100, round(2000 * scale))
         return latency.measure(products, turns, directory, transactions=count)
-    if part == "slow-sync":
-        count = max(100, round(slow_sync.TRANSACTIONS * scale))
-        return slow_sync.measure(products, turns, directory, transactions=count)
     if part == "semi-sync":
         return commits.measure(products, turns, directory)
     if part == "failover":
         return failover.measure(products, turns, directory, kills=given.kills)
-    if part == "idle":
-        return idle.measure(products, turns, directory, seconds=given.idle_seconds)
-    if part == "catch-up":
-        return catchup.measure(loads["small"], products, turns, directory)
     if part == "replicas":
         return replicas.measure(products, turns, directory, count=REPLICAS_ATTACHED)
     if part == "at-rest":
         count = max(100, round(at_rest.TRANSACTIONS * scale))
         return at_rest.measure(products, turns, directory, transactions=count)
-    if part == "gtids":
-        count = max(100, round(gtids.TRANSACTIONS * scale))
-        return gtids.measure(products, turns, directory, transactions=count)
     if part == "large-row":
         return large_row.measure(products, turns, directory)
     return startup.measure(loads["mixed"], products, turns, directory)
-
-
-def _measure_as_committed(
-    part: str, given: argparse.Namespace, products: Sequence[Product], directory: Path
-) -> Measured:
-    turns, seconds = given.turns, given.row_seconds
-    if part in COMMITTED_PARTS:
-        kind = part.removeprefix("committed-")
-        return committed.measure(kind, products, turns, directory, entries=given.entries, row_seconds=seconds)
-    count = round(given.file_mb * 1e6 / TRANSACTION_BYTES["small"])
-    if part == "resume":
-        return resume.measure(products, directory, transactions=count, kills=given.kills, row_seconds=seconds)
-    return readers_and_commits.measure(products, turns, directory, transactions=count)
 
 
 def machine() -> dict[str, Any]:
@@ -222,11 +183,9 @@ def arguments(words: Sequence[str], description: str = "", epilog: str = "") -> 
     parser.add_argument("--scale", type=float, default=1.0, help="size of the workloads (1.0)")
     parser.add_argument("--json", type=Path, help="write the report to this file")
     parser.add_argument("--directory", type=Path, default=Path(tempfile.gettempdir()))
-    parser.add_argument("--only", action="append", choices=(*PARTS, "committed"), help="this part; may be repeated")
+    parser.add_argument("--only", action="append", choices=PARTS, help="this part; may be repeated")
     parser.add_argument("--kills", type=int, default=9, help="leaders killed in all turns (9)")
-    parser.add_argument("--idle-seconds", type=float, default=8.0, help="length of idleness (8)")
-    parser.add_argument("--entries", type=int, help="in the log of `committed` (200000 * scale)")
-    parser.add_argument("--file-mb", type=float, help="the file of `resume`, `readers-and-commits` (1000 * scale)")
+    parser.add_argument("--entries", type=int, help="in the log of `committed-small` (200000 * scale)")
     parser.add_argument("--row-seconds", type=float, default=20.0, help="when a slow reader is stopped (20)")
     parser.add_argument("--compare", metavar="REV", help="measure this commit, too, in turns")
     parser.add_argument("--read", type=Path, nargs="+", metavar="FILE", help="show one report, or compare two")
@@ -238,8 +197,8 @@ def arguments(words: Sequence[str], description: str = "", epilog: str = "") -> 
         help="configure the nodes of this tree (not of REV) so: segment-size=1GB",
     )
     given = parser.parse_args(words)
-    if given.turns < 1 or given.kills < 1 or given.scale <= 0 or given.idle_seconds <= 0:
-        parser.error("--turns, --kills, --scale and --idle-seconds must be above 0")
+    if given.turns < 1 or given.kills < 1 or given.scale <= 0:
+        parser.error("--turns, --kills and --scale must be above 0")
     _set_sizes(parser, given)
     if given.read and len(given.read) > 2:
         parser.error("--read takes one report or two")
@@ -247,8 +206,7 @@ def arguments(words: Sequence[str], description: str = "", epilog: str = "") -> 
         parse_settings(given.setting)
     except ValueError as error:
         parser.error(f"--setting {error}")
-    named = (COMMITTED_PARTS if part == "committed" else (part,) for part in given.only or ())
-    given.only = list(dict.fromkeys(part for parts in named for part in parts)) or None
+    given.only = list(dict.fromkeys(given.only or ())) or None
     if given.help:
         print("\n".join(map(method_of, given.only)) if given.only else parser.format_help(), end="")
         parser.exit()
@@ -256,16 +214,12 @@ def arguments(words: Sequence[str], description: str = "", epilog: str = "") -> 
 
 
 def _set_sizes(parser: argparse.ArgumentParser, given: argparse.Namespace) -> None:
-    """Each log that is stored as it was committed has to fit one file of the source."""
-    entries_max, mb_max = FILE_BYTES_MAX // TRANSACTION_BYTES["small"], FILE_BYTES_MAX // 10**6
+    """The log that is stored as it was committed has to fit one file of the source."""
+    entries_max = FILE_BYTES_MAX // TRANSACTION_BYTES
     if given.entries is None:
         given.entries = min(max(2000, round(200_000 * given.scale)), entries_max)
-    if given.file_mb is None:
-        given.file_mb = min(max(1, 1000 * given.scale), mb_max)
     if not 2000 <= given.entries <= entries_max:
         parser.error(f"--entries must be from 2000 to {entries_max}")
-    if not 1 <= given.file_mb <= mb_max:
-        parser.error(f"--file-mb must be from 1 to {mb_max}")
     if given.row_seconds <= 0:
         parser.error("--row-seconds must be above 0")
 

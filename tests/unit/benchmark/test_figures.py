@@ -183,7 +183,7 @@ def test_benchmark_reports_the_peak_memory_across_all_measurements():
 
 def test_benchmark_summary_omits_rows_that_have_no_measurements():
     """A part that was cut short has fewer rows, not rows of zeros."""
-    assert summarize("idle", Series(), Load(), turns=3)["measurements"] == []
+    assert summarize("latency", Series(), Load(), turns=3)["measurements"] == []
 
 
 def test_delays_are_computed_only_for_transactions_that_were_sent_and_received():

@@ -74,7 +74,6 @@ def test_an_invalid_report_file_is_an_error(content, tmp_path, capsys):
         (["--read", "a", "b", "c"], "one report or two"),
         (["--setting", "workers"], "'workers' is not KEY=VALUE"),
         (["--entries", "3000000"], "--entries must be from 2000 to"),
-        (["--file-mb", "1100"], "--file-mb must be from 1 to"),
         (["--only", "everything"], "invalid choice"),
     ],
 )
@@ -98,10 +97,9 @@ def test_help_of_each_benchmark_part_shows_its_method_and_targets(capsys):
 
 def test_only_option_runs_the_selected_benchmarks_once_in_the_given_order():
     """And all of them where none is named."""
-    given = program.arguments(["--only", "idle", "--only", "small", "--only", "idle"])
-    assert given.only == ["idle", "small"]
+    given = program.arguments(["--only", "latency", "--only", "small", "--only", "latency"])
+    assert given.only == ["latency", "small"]
     assert program.arguments([]).only is None
-    assert program.arguments(["--only", "committed"]).only == ["committed-small", "committed-mixed"]
     assert list(PARTS)[:2] == ["small", "rows"]
 
 

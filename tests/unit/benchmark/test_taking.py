@@ -1,6 +1,5 @@
 """What the benchmark reads from the system, and what it makes of its arguments."""
 
-import math
 import os
 import subprocess
 import sys
@@ -9,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from scripts.benchmark import watching
-from scripts.benchmark.catchup import longest
 from scripts.benchmark.many_readers import drain_by_many
 from scripts.benchmark.revisions import RevisionError, commit, parse_settings, same_dependencies
 from scripts.benchmark.runs import in_turn, shared_out
@@ -213,11 +211,3 @@ def test_benchmark_fails_if_any_binlog_reader_cannot_start_its_dump():
     """Nine of ten readers would look faster than ten."""
     with pytest.raises(AssertionError, match="did not get as far as its dump"):
         drain_by_many(port=free_port(), user="replica", password="wrong", count=1)
-
-
-def test_benchmark_reports_the_longest_event_loop_iteration_by_histogram_bucket() -> None:
-    """Only turns since the first look count; one beyond all bounds is infinite."""
-    before = {0.01: 5.0, 0.05: 6.0, math.inf: 7.0}
-    assert longest(before, {0.01: 9.0, 0.05: 10.0, math.inf: 11.0}) == 0.01
-    assert longest(before, {0.01: 9.0, 0.05: 11.0, math.inf: 12.0}) == 0.05
-    assert longest(before, {0.01: 9.0, 0.05: 11.0, math.inf: 13.0}) == math.inf
