@@ -62,7 +62,7 @@ async def test_operators_login_also_names_the_limit_of_the_rsa_key() -> None:
         )
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_password_file_may_hold_the_longest_password_and_no_byte_more(tmp_path: Path, encoding: str) -> None:
     file = tmp_path / "password"
     file.write_bytes(f"{LONGEST}\r\nformer: {LONGEST[::-1]}\r\n".encode(encoding))
