@@ -239,16 +239,14 @@ def _read_connection_attributes(reader: PayloadFieldReader) -> dict[str, str]:
     return attributes
 
 
-def encode_ok_packet(
-    *, affected_rows: int = 0, status: ServerStatus = ServerStatus.AUTOCOMMIT, warnings: int = 0, info: str = ""
-) -> bytes:
+def encode_ok_packet(*, status: ServerStatus = ServerStatus.AUTOCOMMIT, warnings: int = 0, info: str = "") -> bytes:
     """Encode a MySQL OK packet without session state information. A non-empty `info` message is appended as a
     length-encoded string.
     """
     packet = (
         PayloadWriter()
         .append_raw_bytes(b"\x00")
-        .append_lenenc_int(affected_rows)
+        .append_lenenc_int(0)  # affected rows
         .append_lenenc_int(0)
         .append_uint(2, status)
         .append_uint(2, warnings)

@@ -161,24 +161,8 @@ class LoginRefused:
     error: MySQLError | None
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ClientPacketDuringDump:
-    """A protocol event with a packet that a replica sent while receiving the binlog stream, normally a semi-sync
-    acknowledgement.
-    """
-
-    payload: bytes
-
-
 ProtocolEvent = (
-    SendToClient
-    | TlsRequested
-    | LoginRequest
-    | PasswordCheckRequest
-    | LoginAccepted
-    | LoginRefused
-    | ClientPacketDuringDump
-    | AnyCommand
+    SendToClient | TlsRequested | LoginRequest | PasswordCheckRequest | LoginAccepted | LoginRefused | AnyCommand
 )
 
 
@@ -223,7 +207,6 @@ class ServerConnection:
         self._fast_path = False
         self._key_sent = False
         self._events: list[ProtocolEvent] = []
-        self._read_dump_input = False
         self._passes_through = False
         self._last_command = b""
         self._client_charset = self._result_charset = UTF8
@@ -239,16 +222,11 @@ class ServerConnection:
     def receive_data(self, data: bytes | bytearray | memoryview) -> None:
         """Buffer bytes received from the client, for `next_event` to parse.
 
-        During a binlog dump, the bytes are discarded unless `begin_dump` was called with `read_input`.
+        During a binlog dump, the bytes are discarded.
         """
-        if self.phase is ConnectionPhase.DUMP and not self._read_dump_input:
+        if self.phase is ConnectionPhase.DUMP:
             return
         self._reader.feed(data)
-
-    @property
-    def has_partial_packet(self) -> bool:
-        """Whether the client has sent an incomplete packet."""
-        return self._reader.has_partial_packet
 
     def next_event(self) -> ProtocolEvent | NoEventReason:
         """Parse the buffered input and return the next protocol event, such as a login request or a command.
@@ -291,9 +269,6 @@ class ServerConnection:
                 self.phase = ConnectionPhase.ANSWER
                 self._reader.expected_sequence = 0
                 return self._decode_command(payload)
-            case ConnectionPhase.DUMP:
-                self._reader.expected_sequence = 0
-                return ClientPacketDuringDump(payload=payload)
             case _:
                 raise AssertionError(self.phase)
         return self.next_event()
@@ -526,11 +501,11 @@ class ServerConnection:
 
     # The following methods encode the responses to a client's commands.
 
-    def build_ok_response(self, *, affected_rows: int = 0, warnings: int = 0, info: str = "") -> bytes:
+    def build_ok_response(self, *, warnings: int = 0, info: str = "") -> bytes:
         """Return an encoded OK packet as the response to the client's current command. `warnings` is the number of rows
         that SHOW WARNINGS would return.
         """
-        ok = encode_ok_packet(affected_rows=affected_rows, status=self.status, warnings=warnings, info=info)
+        ok = encode_ok_packet(status=self.status, warnings=warnings, info=info)
         return self._frame_response_packets([ok])
 
     def send_eof(self) -> bytes:
@@ -618,27 +593,16 @@ class ServerConnection:
 
     # The following methods handle the binlog dump, in which the server streams events to a replica.
 
-    def begin_dump(self, command: BinlogDumpCommand | BinlogDumpGtidCommand, *, read_input: bool = False) -> None:
+    def begin_dump(self, command: BinlogDumpCommand | BinlogDumpGtidCommand) -> None:
         """Switch the connection to streaming binlog events, after the client has sent COM_BINLOG_DUMP or
         COM_BINLOG_DUMP_GTID.
 
-        Set `read_input` for a semi-sync replica, so that its acknowledgements are returned as `ClientPacketDuringDump`
-        events. Otherwise the client's packets are ignored, as a MySQL source does.
+        From now on the client's packets are ignored. `replicas.replica_acks` reads semi-sync acknowledgements.
         """
         self._assert_phase(ConnectionPhase.ANSWER)
         assert isinstance(command, (BinlogDumpCommand, BinlogDumpGtidCommand))
         self.phase = ConnectionPhase.DUMP
-        self._read_dump_input = read_input
-        # Lower the packet limit, because the client now sends only semi-sync acknowledgements, which hold a position
-        # and a file name.
-        self._reader.payload_bytes_max = 1024
-        if not read_input:
-            self._reader.pop_unparsed_bytes()
-
-    @property
-    def next_sequence(self) -> int:
-        """The sequence number of the next packet to send."""
-        return self._sequence
+        self._reader.pop_unparsed_bytes()
 
     def continue_at_sequence_id(self, sequence: int) -> None:
         """Set the sequence id of the next packet, after the caller has sent binlog event packets directly to the

@@ -29,7 +29,6 @@ from kingbus.mysql.resultset import Column, ResultSet
 from kingbus.mysql.server import (
     NEED_DATA,
     PAUSED,
-    ClientPacketDuringDump,
     ConnectionPhase,
     LoginAccepted,
     LoginRefused,
@@ -390,19 +389,18 @@ def test_compression_starts_only_after_login(flags: Capability, kind: type) -> N
 DUMP = BinlogDumpGtidCommand(file="", position=4, flags=DumpFlag(2), server_id=9, gtid_set=bytes(8))
 
 
-def dumping(*, read_input: bool = False) -> ServerConnection:
+def dumping() -> ServerConnection:
     conn = logged_in()
     conn.receive_data(packet(encode_binlog_dump_gtid_command(DUMP)))
     command = conn.next_event()
     assert command == DUMP
-    conn.begin_dump(command, read_input=read_input)
+    conn.begin_dump(command)
     return conn
 
 
 def test_packet_sequence_numbers_continue_through_a_dump_into_its_final_error() -> None:
-    """From 1, over packets sent outside, into the error that ends it."""
+    """Over packets sent outside, into the error that ends it."""
     conn = dumping()
-    assert conn.next_sequence == 1
     conn.continue_at_sequence_id(256)
     error = conn.build_error_response(MySQLError(1236, "HY000", "gone"))
 
@@ -418,16 +416,11 @@ def test_non_blocking_dump_ends_with_an_eof_packet() -> None:
     assert conn.phase is ConnectionPhase.CLOSED
 
 
-def test_client_packets_during_a_dump_are_discarded_unless_semi_sync_reads_them() -> None:
-    """Without semi-sync nothing a client says is kept; with it each acknowledgement is an event."""
-    deaf, listening = dumping(), dumping(read_input=True)
-    for conn in (deaf, listening):
-        conn.receive_data(packet(b"\xefone") + packet(b"\xeftwo"))
+def test_client_packets_during_a_dump_are_discarded() -> None:
+    conn = dumping()
+    conn.receive_data(packet(b"\xefone") + packet(b"\xeftwo"))
 
-    assert deaf.next_event() is NEED_DATA
-    assert not deaf.has_partial_packet
-    assert listening.next_event() == ClientPacketDuringDump(payload=b"\xefone")
-    assert listening.next_event() == ClientPacketDuringDump(payload=b"\xeftwo")
+    assert conn.next_event() is NEED_DATA
 
 
 def conversation(chunks: list[bytes]) -> list[object]:
@@ -452,10 +445,10 @@ def conversation(chunks: list[bytes]) -> list[object]:
                     conn.accept_login()
                 case LoginRefused() | PasswordCheckRequest():
                     return events
-                case SendToClient() | ClientPacketDuringDump():
+                case SendToClient():
                     pass
                 case BinlogDumpGtidCommand():
-                    conn.begin_dump(event, read_input=True)
+                    conn.begin_dump(event)
                 case _:
                     conn.build_ok_response()
     return events
@@ -478,7 +471,7 @@ def test_server_protocol_emits_the_same_events_however_the_input_is_split(cuts: 
     chunks = [SCRIPT[a:b] for a, b in itertools.pairwise(bounds)]
 
     whole = conversation([SCRIPT])
-    assert len(whole) == 7
+    assert len(whole) == 6
     assert whole == conversation(chunks)
 
 
