@@ -482,12 +482,3 @@ def histogram_bucket_counts(of: Histogram) -> dict[float, int]:
         for sample in family.samples
         if "le" in sample.labels
     }
-
-
-def list_metric_names() -> list[str]:
-    """Return the exported names of kingbus's own metrics. Counters end in `_total`."""
-    return [
-        family.name + ("_total" if family.type == "counter" else "")
-        for family in PROMETHEUS_REGISTRY.collect()
-        if family.name.startswith("kingbus_")
-    ]

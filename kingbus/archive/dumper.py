@@ -77,7 +77,6 @@ class ArchiveAwareBinlogDumper:
         refresh: Callable[[], Awaitable[None]],
         dumper: BinlogDumpRunner,
         identity: ServerIdProvider,
-        dumps_max: int = REPLICAS_SERVED_FROM_ARCHIVE_MAX,
         retry_for_seconds: float = STORE_RETRY_TIMEOUT_SECONDS,
     ) -> None:
         self._log = log
@@ -86,7 +85,7 @@ class ArchiveAwareBinlogDumper:
         self._refresh = refresh
         self._dumper = dumper
         self._identity = identity
-        self._free = dumps_max
+        self._free = REPLICAS_SERVED_FROM_ARCHIVE_MAX
         self._first_file_when_listed = 1
         """The ordinal of the node's oldest file when a dump last had the archive listed."""
         self._retry_for_seconds = retry_for_seconds

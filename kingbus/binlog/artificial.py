@@ -71,19 +71,17 @@ def make_room_for_checksum(head: BytesLike) -> bytes:
     return bytes(changed)
 
 
-def rewrite_format_description_for_dump(event: BytesLike, *, from_start: bool, log_pos: int | None = None) -> bytes:
-    """Return a stored FORMAT_DESCRIPTION in the form in which a source sends it.
+def rewrite_format_description_for_dump(event: BytesLike, *, log_pos: int = 0) -> bytes:
+    """Return a stored FORMAT_DESCRIPTION in the form in which a source sends it if the dump begins within the file.
 
-    The flag for a file in use is always cleared. Unless the dump begins at the start of the file (`from_start`),
-    `created` is set to 0, so that the replica does not detect a restart of the source, and log_pos is set to `log_pos`.
-    The CRC is updated; from MySQL 5.6.1 on this event always has one.
+    The flag for a file in use is cleared. `created` is set to 0, so that the replica does not detect a restart of the
+    source, and log_pos is set to `log_pos`. The CRC is updated; from MySQL 5.6.1 on this event always has one.
     """
     changed = bytearray(event)
     flags = int.from_bytes(changed[_HEADER_FLAGS_OFFSET : _HEADER_FLAGS_OFFSET + 2], "little") & ~FLAG_BINLOG_IN_USE
     changed[_HEADER_FLAGS_OFFSET : _HEADER_FLAGS_OFFSET + 2] = flags.to_bytes(2, "little")
-    if not from_start:
-        _UINT32_STRUCT.pack_into(changed, CREATED_TIMESTAMP_OFFSET, 0)
-        _UINT32_STRUCT.pack_into(changed, _LOG_POS_OFFSET, log_pos or 0)
+    _UINT32_STRUCT.pack_into(changed, CREATED_TIMESTAMP_OFFSET, 0)
+    _UINT32_STRUCT.pack_into(changed, _LOG_POS_OFFSET, log_pos)
     if _format_description_has_crc(event):
         return append_crc(memoryview(changed)[:-CRC_BYTES])
     return bytes(changed)

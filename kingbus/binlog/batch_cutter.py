@@ -30,8 +30,6 @@ class EventBatchAssembler:
         self._batch_sequence = 0
         self.builder = BatchBuilder(0)
         self.ready: list[IngestedBatch] = []
-        self.events = 0
-        self.bytes = 0
         self.last_event_time = 0
 
     def begin_batch_if_empty(self) -> None:
@@ -103,15 +101,15 @@ class EventBatchAssembler:
         builder, buffer = self.builder, state.buffer
         if state.transactions.count(builder, goes_on=meta.ends_in_transaction, place=state.describe_position()):
             meta.falls = True
-        self.stamp_batch_metadata(meta, byte_count, events)
+        self.stamp_batch_metadata(meta)
         self._store_first_packet_number(meta)
         packets = bytes(buffer.view[buffer.base : buffer.base + byte_count])
         self.builder = BatchBuilder(0)
         buffer.base += byte_count
         self.ready.append(IngestedBatch(meta=meta, packets=packets, events=events))
 
-    def stamp_batch_metadata(self, meta: EventBatch, byte_count: int, events: int) -> None:
-        """Complete the metadata of a batch of binlog events, and add the batch to the event and byte counters.
+    def stamp_batch_metadata(self, meta: EventBatch) -> None:
+        """Complete the metadata of a batch of binlog events.
 
         The metadata gets the replication channel, the id of the current source connection, the batch's sequence number
         within that connection, and the binlog file name.
@@ -124,8 +122,6 @@ class EventBatchAssembler:
         meta.file_name = state.file
         self._batch_sequence += 1
         state.batched_end = meta.end_position
-        self.events += events
-        self.bytes += byte_count
         self.last_event_time = meta.last_time or self.last_event_time
 
     def build_skipped_range_entry(self) -> SourceSkip:

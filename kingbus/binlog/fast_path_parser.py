@@ -295,7 +295,7 @@ class FastPathParser:
         state.sequence = (number + events) & 0xFF
         state.cursor = end
         state.open_transaction_bytes = 0
-        self._batches.stamp_batch_metadata(meta, stored, events)
+        self._batches.stamp_batch_metadata(meta)
         if marked is not None:
             marked.count_packets_parsed_by_fast_path(came, events, asked)
         return FastPathBatch(

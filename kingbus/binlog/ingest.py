@@ -50,7 +50,6 @@ class BinlogStreamParser:
         self,
         resume: ResumePoint,
         *,
-        verify_checksums: bool = True,
         batch_bytes: int = EVENT_BATCH_TARGET_BYTES,
         entry_bytes_max: int = RAFT_ENTRY_BYTES_MAX,
         first_rotate_has_crc: bool = True,
@@ -71,7 +70,6 @@ class BinlogStreamParser:
         self._state = state = SharedStreamParserState(
             resume,
             self._buffer,
-            verify_checksums=verify_checksums,
             first_rotate_has_crc=first_rotate_has_crc,
             packet_length_max=packet_length_max,
             is_numbered=is_numbered,
@@ -268,16 +266,6 @@ class BinlogStreamParser:
     def has_partial_input(self) -> bool:
         """Whether a transaction or a packet has only partly arrived."""
         return self.open_transaction_bytes > 0 or self._buffer.end > self._buffer.base
-
-    @property
-    def events(self) -> int:
-        """The total number of binlog events that this stream has prepared for the Raft log so far."""
-        return self._batches.events
-
-    @property
-    def bytes(self) -> int:
-        """The total size in bytes of the MySQL packets that this stream has prepared for the Raft log so far."""
-        return self._batches.bytes
 
     @property
     def last_event_time(self) -> int:

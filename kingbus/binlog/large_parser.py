@@ -99,7 +99,7 @@ class MultiPacketEventParser:
                 f"an event that ends at {end} has the end position {header.log_pos} in its header, "
                 f"{state.describe_position()}"
             )
-        if state.verify_checksums and state.reader.crc_bytes and not large.has_valid_checksum:
+        if state.reader.crc_bytes and not large.has_valid_checksum:
             raise ChecksumMismatchError(
                 f"the checksum of a {event_type_name(header.type)} event of {header.size} bytes "
                 f"is wrong, {state.describe_position()}"

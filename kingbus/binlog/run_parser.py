@@ -69,7 +69,7 @@ class BulkEventParser:
         if wrong is not None and wrong[0] == 0 and self._advance_over_mariadb_skip(int(offsets[0]), int(sizes[0])):
             ends = state.cursor + np.cumsum(sizes)
             wrong = self._find_wrong_position(offsets, sizes, ends)
-        if wrong is None and state.verify_checksums and state.reader.crc_bytes:
+        if wrong is None and state.reader.crc_bytes:
             wrong = self._find_wrong_checksum(offsets, stops, ends)
         if wrong is None and state.is_mariadb:
             wrong = self._find_fragment(offsets, ends)

@@ -26,14 +26,12 @@ class SharedStreamParserState:
         resume: ResumePoint,
         buffer: ReceiveBuffer,
         *,
-        verify_checksums: bool,
         first_rotate_has_crc: bool,
         packet_length_max: int,
         is_numbered: bool,
     ) -> None:
         self.resume = resume
         self.buffer = buffer
-        self.verify_checksums = verify_checksums
         self.packet_length_max = packet_length_max
         self.is_numbered = is_numbered
         self.reader = EventReader(buffer, crc_bytes=CRC_BYTES if first_rotate_has_crc else 0)
@@ -84,8 +82,8 @@ class SharedStreamParserState:
             raise RangeReceivedError(f"{self.file} was received up to position {self.cursor}")
 
     def verify_event_crc(self, event: memoryview, type_: int) -> None:
-        """Raise ChecksumMismatchError if checksums are verified and the event's checksum is wrong."""
-        if self.verify_checksums and self.reader.crc_bytes and not has_valid_crc(event):
+        """Raise ChecksumMismatchError if events have checksums and the event's checksum is wrong."""
+        if self.reader.crc_bytes and not has_valid_crc(event):
             raise ChecksumMismatchError(
                 f"the checksum of a {event_type_name(type_)} event is wrong, {self.describe_position()}"
             )

@@ -135,7 +135,7 @@ class CommitFastPath:
         if proposed is None:
             return None
         entry, appends = proposed
-        proposal = self._proposals.add(index=entry.index, term=entry.term, data_bytes=size, settled=settled)
+        proposal = self._proposals.add(index=entry.index, term=entry.term, settled=settled)
         self._counts.propose += 1
         try:
             for message in appends:

@@ -167,11 +167,6 @@ class PeerTracker:
         """
         return self._acknowledged.get(member_id, (0, 0))
 
-    def seconds_since_last_message(self, member_id: int) -> float | None:
-        """Return the seconds since the member's last message, or None if it has sent none yet."""
-        heard = self._heard.get(member_id)
-        return None if heard is None else trio.current_time() - heard
-
     def is_process_down(self, member_id: int) -> bool:
         """Return whether the member's process is known to have ended."""
         connection = self._connection_to(member_id)

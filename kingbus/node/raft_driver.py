@@ -811,7 +811,7 @@ class RaftDriver:
             raise
         self._counts.propose += 1
         self._wake()
-        return self._proposals.add(index=index, term=self._raw.term, data_bytes=len(data), settled=settled)
+        return self._proposals.add(index=index, term=self._raw.term, settled=settled)
 
     async def propose(
         self, data: bytes, *, checksum: int | None = None, settled: ProposalCallback | None = None
@@ -849,7 +849,7 @@ class RaftDriver:
         index = self._raw.propose_conf_change(change)
         self._change_index = index
         self._wake()
-        return self._proposals.add(index=index, term=self._raw.term, data_bytes=0)
+        return self._proposals.add(index=index, term=self._raw.term)
 
     def begin_transfer(self, member_id: int) -> None:
         """Start transferring Raft leadership to the given voter, without waiting for the result."""
@@ -945,7 +945,6 @@ class RaftDriver:
             peers[member.id] = PeerStatus(
                 progress=raw.progress(member.id) if leads else None,
                 facts=self._transport.facts(member.id),
-                seconds_since_last_message=self.peers.seconds_since_last_message(member.id),
                 stuck_seconds=self.peers.stuck_seconds(member.id) if leads else 0.0,
             )
         return NodeStatus(
@@ -957,7 +956,6 @@ class RaftDriver:
             applied=self._applied,
             first_index=self._log.first_index(),
             last_index=raw.last_index,
-            uncommitted_bytes=raw.uncommitted_size,
             peers=peers,
             catch_up=self._compaction.catch_up(self._applied),
         )

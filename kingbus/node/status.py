@@ -33,13 +33,12 @@ class NodeSettings:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeerStatus:
-    """What this node knows about another cluster member: its Raft replication progress (only on the leader), the state
-    of the connection, and when it last sent a message.
+    """What this node knows about another cluster member: its Raft replication progress (only on the leader), and the
+    state of the connection.
     """
 
     progress: ProgressStatus | None
     facts: PeerFacts | None
-    seconds_since_last_message: float | None
     stuck_seconds: float = 0.0
     """For how long the member has run without taking anything from this leader, or 0 if that is no concern yet."""
 
@@ -81,7 +80,6 @@ class NodeStatus:
     applied: int
     first_index: int
     last_index: int
-    uncommitted_bytes: int
     peers: dict[int, PeerStatus] = field(default_factory=dict)
     catch_up: SnapshotCatchUpProgress | None = None
 

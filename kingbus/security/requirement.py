@@ -115,14 +115,6 @@ class AccountTlsRequirement:
         """
         return cls(kind=record.kind, subject=record.subject, issuer=record.issuer, cipher=record.cipher)
 
-    def to_record(self) -> TlsRequirement | None:
-        """Convert the account's TLS requirement to the protobuf message that is stored in the Raft log. Return None for
-        REQUIRE NONE.
-        """
-        if not self.kind:
-            return None
-        return TlsRequirement(kind=self.kind, subject=self.subject, issuer=self.issuer, cipher=self.cipher)
-
     @property
     def needs_client_certificate(self) -> bool:
         """Whether the account's REQUIRE clause demands a client certificate. As in MySQL, REQUIRE CIPHER alone demands

@@ -13,7 +13,6 @@ A full disk is the exception: space is checked before any irreversible step, and
 previous end of the file, beyond which nothing was acknowledged. A failed sync is always fatal, even on a full disk.
 """
 
-import time
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -134,7 +133,6 @@ class RaftLogAppender:
         self.log_start = LogStart()
         self.last_index = 0
         self.space_exhausted = False
-        self.last_sync_seconds = 0.0
 
         self._fd = -1
         self._offset = 0
@@ -299,9 +297,7 @@ class RaftLogAppender:
             raise self._make_disk_full_error(str(error)) from error
         if end > self._zeros.due_after:
             self._zeros.extend(fd, synced=self._synced, end=end)
-        began = time.perf_counter()
         files.fdatasync(fd)
-        self.last_sync_seconds = time.perf_counter() - began
         self._offset = self._start = self._synced = end
         self._previous, self.last_index, self.hard_state = crc, entry.index, hard_state
         if self._next_ready:
@@ -606,9 +602,7 @@ class RaftLogAppender:
             return
         if self._start > self._zeros.due_after:
             self._zeros.extend(self._fd, synced=self._synced, end=self._start)
-        began = time.perf_counter()
         self._files.fdatasync(self._fd)
-        self.last_sync_seconds = time.perf_counter() - began
         self._synced = self._start
 
     def _roll_over_segment(self, first_index: int) -> None:

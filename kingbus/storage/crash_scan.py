@@ -86,7 +86,7 @@ def scan_last_segment(files: FileSystem, directory: Path) -> tuple[Segment, Segm
         )
     fd = files.open(segment.path)
     try:
-        return segment, SegmentScanner(files, fd, segment.path, segment.header).run()
+        return segment, SegmentScanner(files, fd, segment.header).run()
     finally:
         files.close(fd)
 

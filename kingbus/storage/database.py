@@ -309,14 +309,6 @@ class Database:
         with self._borrow_rocksdb_handle() as db:
             db.flush_wal(sync=True)
 
-    def flush(self) -> None:
-        """Flush RocksDB's in-memory write buffers to a table (.sst) file. This call blocks."""
-        self._retry_if_disk_full("flushing", self._flush)
-
-    def _flush(self) -> None:
-        with self._borrow_rocksdb_handle() as db:
-            db.flush()
-
     @contextmanager
     def checkpoint(self, path: Path) -> Iterator[Database]:
         """Create a RocksDB checkpoint (a consistent copy of the database) in a new directory, and yield the checkpoint

@@ -583,11 +583,6 @@ class RaftLogStore(RaftLogReader):
         """
         return self._appender is not None and self._appender.space_exhausted
 
-    @property
-    def last_sync_seconds(self) -> float:
-        """How many seconds the most recent fdatasync of the Raft log took."""
-        return self._appender.last_sync_seconds if self._appender is not None else 0.0
-
     def initial_state(self) -> tuple[HardState, ConfState]:
         """Return Raft's stored term, vote and commit index, and the newest known cluster membership. That membership is
         as of the log index `conf_index`.

@@ -178,7 +178,7 @@ class ClosedSegmentRepairer:
         self._segment = segment
         self._after = after
         self._source = source
-        self._replay = SegmentScanner(files, fd, segment.path, segment.header)
+        self._replay = SegmentScanner(files, fd, segment.header)
         self._footer = footer = read_segment_footer(files, fd)
         self._index = footer[0] if footer and is_segment_complete(segment.header, *footer, after) else segment.index
         self._taken = 0

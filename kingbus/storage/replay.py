@@ -76,11 +76,10 @@ class SegmentScanner:
     """
 
     def __init__(
-        self, files: FileSystem, fd: int, path: Path, header: SegmentHeader, *, keys: LogEncryptionKeyring | None = None
+        self, files: FileSystem, fd: int, header: SegmentHeader, *, keys: LogEncryptionKeyring | None = None
     ) -> None:
         self._files = files
         self._fd = fd
-        self._path = path
         self._header = header
         self._size = files.size(fd)
         self.index = SegmentOffsetIndex(header.first_index)

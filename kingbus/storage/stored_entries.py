@@ -517,7 +517,7 @@ class RaftLogReader:
             found = read_segment_footer(self._files, fd)
             rebuilt = found is None or not is_segment_complete(header, *found, after)
             if found is None or rebuilt:
-                replay = SegmentScanner(self._files, fd, segment.path, header).run()
+                replay = SegmentScanner(self._files, fd, header).run()
                 if not is_segment_complete(header, replay.index, replay.end, after):
                     raise CorruptRecordError(segment.path, replay.end, replay.fault or "zeros where a record should be")
                 found = replay.index, replay.end

@@ -74,7 +74,7 @@ def _verify_segments(files: FileSystem, directory: Path, keys: LogEncryptionKeyr
             after = found.segments[position + 1 :]
             fd = files.open(path)
             try:
-                replay = SegmentScanner(files, fd, path, segment.header, keys=keys)
+                replay = SegmentScanner(files, fd, segment.header, keys=keys)
                 for reached in replay.steps():
                     yield VerifyProgress(
                         path=path,

@@ -11,7 +11,6 @@ from collections.abc import Sequence
 import trio
 
 from kingbus.raft.types import Message, MessageType
-from kingbus.transport.hello import Lane
 
 APPEND_QUEUE_BYTES_MAX = 40 << 20
 """The byte limit of the queue of Raft append messages to one peer. Raft keeps at most 16 MiB plus one log entry in
@@ -35,14 +34,6 @@ def message_bytes(message: Message) -> int:
     if message.snapshot is not None:
         size += len(message.snapshot.data)
     return size
-
-
-def lane_of(message: Message) -> Lane:
-    """Return which of the two connections to another node carries this Raft message: the one for log entries and
-    snapshots, or the one for votes, heartbeats and responses. All appends share one connection, so that they arrive in
-    order.
-    """
-    return Lane.APPEND if message.type in APPEND_LANE_TYPES else Lane.URGENT
 
 
 def coalesce(messages: Sequence[Message]) -> list[Message]:

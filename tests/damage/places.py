@@ -65,7 +65,7 @@ def segment_places(path: Path) -> dict[str, list[tuple[int, int]]]:
     try:
         data = path.read_bytes()
         header = read_segment_header(files, fd, path)
-        replay = SegmentScanner(files, fd, path, header).run()
+        replay = SegmentScanner(files, fd, header).run()
         footer = read_segment_footer(files, fd)
     finally:
         files.close(fd)

@@ -260,7 +260,7 @@ class Host:
         fast_path = self.core.steady.propose(data, 0) if self._may_take_fast_path() else None
         index = self.core.propose(data) if fast_path is None else fast_path[0].index
         self.world.checks.note_proposed(self, len(data))
-        proposal = self.proposals.add(index=index, term=self.core.term, data_bytes=len(data))
+        proposal = self.proposals.add(index=index, term=self.core.term)
         if fast_path is not None:
             self._deliver(fast_path[1])
             self._write_on_fast_path(fast_path[0])

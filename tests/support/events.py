@@ -149,7 +149,7 @@ class BinlogFile:
         """What a dump by position sends of the file: rotate, description, events from there."""
         yield artificial.build_fake_rotate_event(self.name, position, server_id=SERVER_ID, crc=self.crc)
         if position > FIRST_EVENT_POSITION:
-            yield artificial.rewrite_format_description_for_dump(self.events[0].event, from_start=False)
+            yield artificial.rewrite_format_description_for_dump(self.events[0].event)
         yield from (e.event for e in self.events if e.start >= position)
 
     def heartbeat(self, position, *, v2=True):

@@ -77,7 +77,9 @@ def _fields(prefix: str, part: Any, models: dict[str, Any]) -> Iterator[str]:
 
 
 def _metrics() -> Iterator[str]:
-    yield from (f"metric {name}" for name in metrics.list_metric_names())
+    for family in metrics.PROMETHEUS_REGISTRY.collect():
+        if family.name.startswith("kingbus_"):
+            yield f"metric {family.name}{'_total' if family.type == 'counter' else ''}"
     for family in metrics.PROMETHEUS_REGISTRY.collect():
         if family.name.startswith("kingbus_") and family.type in {"counter", "histogram"}:
             yield f"metric {family.name}_created"  # exported with the first sample

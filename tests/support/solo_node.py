@@ -83,7 +83,7 @@ class SoloNode:
 
     def _append(self, data: bytes, settled: ProposalCallback | None) -> Proposal:
         index = len(self.held.log.entries) + len(self._waiting) + 1
-        proposal = Proposal(index=index, term=self.leadership.term, data_bytes=len(data), settled=settled)
+        proposal = Proposal(index=index, term=self.leadership.term, settled=settled)
         self._waiting.append((data, proposal))
         if not self.is_holding:
             self.commit()

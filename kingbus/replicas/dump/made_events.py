@@ -128,7 +128,7 @@ class ArtificialEventBuilder:
         A replica that computes its position by adding up event lengths can be moved only by a ROTATE. It then starts a
         new relay log file, which needs a FORMAT_DESCRIPTION.
         """
-        described = rewrite_format_description_for_dump(self._description, from_start=False)
+        described = rewrite_format_description_for_dump(self._description)
         return [self.build_rotate_event(position), GeneratedEvent(event=described)]
 
     def build_rotate_event(self, position: int, timestamp: int = 0) -> GeneratedEvent:

@@ -176,7 +176,7 @@ class DumpSession:
             format_description = add_checksum(format_description)
         self._made.set_format_description(start, format_description)
         self.position = position
-        described = rewrite_format_description_for_dump(format_description, from_start=False, log_pos=0)
+        described = rewrite_format_description_for_dump(format_description, log_pos=0)
         return [rotate, GeneratedEvent(event=described)]
 
     def open_stream_at_position(self, begin: DumpStartPosition, format_description: BytesLike) -> list[GeneratedEvent]:
@@ -206,7 +206,6 @@ class DumpSession:
         stored_log_pos = EventHeader.decode(format_description).log_pos
         described = rewrite_format_description_for_dump(
             format_description,
-            from_start=False,
             # Set log_pos to 0 for a replica that uses file and position, which would otherwise move its position back
             # to the end of this FORMAT_DESCRIPTION event.
             log_pos=0 if self._excluded is None or file.cut_position else stored_log_pos,
@@ -484,7 +483,7 @@ class DumpSession:
         assert isinstance(head, StoredPacketRange) and not head.first, "a description is never left out"
         description = batch.event(0)
         log_pos = EventHeader.decode(description).log_pos
-        made = rewrite_format_description_for_dump(description, from_start=False, log_pos=log_pos)
+        made = rewrite_format_description_for_dump(description, log_pos=log_pos)
         rest = [StoredPacketRange(first=1, last=head.last)] if head.last > 1 else []
         return [GeneratedEvent(event=made), *rest, *pieces[1:]]
 

@@ -26,7 +26,7 @@ from kingbus.net.connection_limits import (
     CrossPortConnectionLimits,
     close_write_side_and_drain,
 )
-from kingbus.net.open_files import REPLICA_CONNECTIONS_MAX, PortConnectionLimits
+from kingbus.net.open_files import PortConnectionLimits
 from kingbus.net.sockets import ListenError, open_listeners
 from kingbus.problems import Problem
 from kingbus.replicas.attempts import ReplicaConnectionAttempts
@@ -39,9 +39,6 @@ from kingbus.replicas.server.session_rights import error_if_dump_not_allowed, pa
 from kingbus.retention.departures import ReplicaDisconnect
 from kingbus.security.revocations import RevokedClientCertificates
 from kingbus.sql.queries import ServerProperties
-
-CONNECTIONS_MAX = REPLICA_CONNECTIONS_MAX
-"""The maximum number of simultaneous MySQL client connections. The process's limit on open files may lower it."""
 
 STARTUP_WAIT_SECONDS_MAX = 2.0
 """How many seconds a request to open the MySQL listener waits for the server's main task, which may not be running yet

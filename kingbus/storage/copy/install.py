@@ -187,7 +187,7 @@ def _segment_end_and_footer(
         if not is_active and (closed := read_segment_footer(files, fd)) is not None:
             (index, end), footer = closed, b""
         else:
-            replay = own.last_segment_scan if is_active else SegmentScanner(files, fd, path, header).run()
+            replay = own.last_segment_scan if is_active else SegmentScanner(files, fd, header).run()
             index, end = replay.index, replay.end
             footer = encode_segment_footer(index, end, replay.previous)
         last = after.first_index - 1

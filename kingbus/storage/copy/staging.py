@@ -315,7 +315,7 @@ class Staging:
         incomplete.
         """
         files, last = self._files, piece.stop - 1
-        replay = SegmentScanner(files, fd, self._get_partial_file_path(piece), piece.header).run()
+        replay = SegmentScanner(files, fd, piece.header).run()
         index = replay.index
         # Check that the received segment file has both its last entry and its full length. The last entry alone is no
         # proof, because a repaired segment is padded with records that have the same index and term as the last entry.

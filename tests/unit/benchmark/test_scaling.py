@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from kingbus.net.open_files import REPLICA_CONNECTIONS_MAX
 from kingbus.node.status import NodeSettings
-from kingbus.replicas.server.binlog_server import CONNECTIONS_MAX
 from scripts.benchmark import scaling
 from scripts.benchmark.live import CHECKS, FITTED
 from scripts.benchmark.live_readers import arrivals
@@ -104,7 +104,7 @@ def test_cache_duration_is_cache_size_divided_by_write_rate():
 def test_the_limits_in_the_scaling_model_agree_with_the_products_settings():
     """A listener takes all the replicas that the model gives it."""
     assert NodeSettings().inflight_bytes_max == scaling.IN_FLIGHT_BYTES
-    assert scaling.REPLICAS_MAX < CONNECTIONS_MAX
+    assert scaling.REPLICAS_MAX < REPLICA_CONNECTIONS_MAX
 
 
 @pytest.mark.parametrize("text", ["", "[]", '{"results": []}'])

@@ -82,18 +82,15 @@ def test_format_description_of_an_old_server_without_checksums_is_parsed():
 
     described = FormatDescription.decode(event)
     assert (described.event_types, described.checksum) == (27, ChecksumAlgorithm.NONE)
-    assert artificial.rewrite_format_description_for_dump(event, from_start=True) == event
+    assert artificial.rewrite_format_description_for_dump(event, log_pos=EventHeader.decode(event).log_pos) == event
 
 
 def test_format_description_for_a_mid_file_dump_matches_a_real_servers_bytes():
     """log_pos and created become 0 and the CRC is right, byte for byte as a 9.7 server does it."""
-    assert (
-        artificial.rewrite_format_description_for_dump(FDE_97_SAME_FROM_START, from_start=False) == FDE_97_FROM_MIDDLE
-    )
-    assert artificial.rewrite_format_description_for_dump(FDE_97_START, from_start=True) == FDE_97_START
-    in_use = bytearray(FDE_97_START)
+    assert artificial.rewrite_format_description_for_dump(FDE_97_SAME_FROM_START) == FDE_97_FROM_MIDDLE
+    in_use = bytearray(FDE_97_SAME_FROM_START)
     in_use[17] |= 1
-    assert artificial.rewrite_format_description_for_dump(in_use, from_start=True) == FDE_97_START
+    assert artificial.rewrite_format_description_for_dump(in_use) == FDE_97_FROM_MIDDLE
 
 
 def test_fake_rotate_and_heartbeat_events_match_bytes_captured_from_real_servers():

@@ -166,7 +166,7 @@ class Reader:
         stream, state, semi_sync = self.stream, self.stream._state, self.semi_sync
         domains = state.domains
         return (
-            (str(self.resume.executed), stream.events, stream.bytes, stream.last_event_time),
+            (str(self.resume.executed), stream.last_event_time),
             (state.sequence, state.cursor, state.batched_end, stream.trailing_skipped_range, stream.has_partial_input),
             stream.incident,
             [dict(each) for each in (domains._ends, domains._highest, domains._last)],

@@ -219,8 +219,6 @@ def test_ingested_events_and_metadata_are_correct_however_the_stream_is_split(lo
     rotates = packets_of(sent, length_max=SHORT_PACKETS)
     kept = [p for p, e in zip(rotates, sent, strict=True) if struct.unpack_from("<I", e, 13)[0]]
     assert b"".join(batch.packets for batch in batches) == b"".join(kept)
-    assert stream.events == len(stored)
-    assert stream.bytes == sum(len(batch.packets) for batch in batches)
     check_metas(files, batches)
     state = check_against_relay_state(batches)
     assert state.executed == executed

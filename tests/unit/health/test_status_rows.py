@@ -88,7 +88,7 @@ def test_status_shows_the_exit_reason_of_a_stopped_member(api: RunningApi, capsy
     told = r"! n1: does not answer: it has ended: the log here ends at index 3\x1b"
     assert told in sections(capsys)[""]
     since = PeerFacts(last_contact=trio.from_thread.run_sync(trio.current_time, **loop) + 10)
-    n2.node.peers[n1.node.id] = PeerStatus(progress=None, facts=since, seconds_since_last_message=None)
+    n2.node.peers[n1.node.id] = PeerStatus(progress=None, facts=since)
     assert run_cli_command(["status"]) == 0
     assert "! n1: does not answer: connection refused" in sections(capsys)[""]
 
@@ -96,7 +96,7 @@ def test_status_shows_the_exit_reason_of_a_stopped_member(api: RunningApi, capsy
 def test_status_names_starvation_if_a_member_that_told_of_it_does_not_answer(api: RunningApi, capsys: Captured) -> None:
     n1, n2 = api.pair.n1, api.pair.n2
     del api.pair.transport.status[n1.node.id]
-    n2.node.peers[n1.node.id] = PeerStatus(progress=None, facts=PeerFacts(), seconds_since_last_message=None)
+    n2.node.peers[n1.node.id] = PeerStatus(progress=None, facts=PeerFacts())
     trio.from_thread.run(n2.operations.cluster_status.handle_starvation_note, n1.node.id, b"", trio_token=api._token)
     assert run_cli_command(["status"]) == 0
     assert any(line.startswith("! n1: it is starved of CPU time") for line in sections(capsys)[""])
@@ -116,7 +116,7 @@ def test_status_shows_clock_and_archive_warnings_with_the_members_name(api: Runn
     """A clock that is wrong, and an archive that is not written, with the member's name."""
     n1, n2 = api.pair.n1, api.pair.n2
     ahead = PeerFacts(clock_difference_seconds=90.0, last_contact=0.0, connected=True)
-    n2.node.peers[n1.node.id] = PeerStatus(progress=None, facts=ahead, seconds_since_last_message=None)
+    n2.node.peers[n1.node.id] = PeerStatus(progress=None, facts=ahead)
     n1.channel.archive = FakeArchive(error="no such bucket")
     assert run_cli_command(["status"]) == 0
     assert sections(capsys)[""][1:] == [

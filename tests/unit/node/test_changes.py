@@ -140,10 +140,9 @@ def test_an_empty_conf_change_is_not_a_member_change():
 async def test_proposal_fails_if_its_index_is_committed_in_another_term():
     """The same index in another term is another entry: the proposal is known to be lost."""
     proposals = PendingProposals()
-    mine = proposals.add(index=5, term=2, data_bytes=10)
-    other = proposals.add(index=6, term=2, data_bytes=10)
-    refused = proposals.add(index=7, term=2, data_bytes=0)
-    assert proposals.bytes == 20
+    mine = proposals.add(index=5, term=2)
+    other = proposals.add(index=6, term=2)
+    refused = proposals.add(index=7, term=2)
     proposals.complete_applied_entries([Entry(2, 5), Entry(3, 6), Entry(2, 7)], errors={7: MembershipError("no")})
 
     await mine.applied()
@@ -152,14 +151,14 @@ async def test_proposal_fails_if_its_index_is_committed_in_another_term():
     assert caught.value.outcome_known
     with pytest.raises(MembershipError):
         await refused.applied()
-    assert (len(proposals), proposals.bytes) == (0, 0)
+    assert len(proposals) == 0
 
 
 async def test_failing_all_proposals_wakes_their_waiters_with_the_error():
     """All that wait get the error; what was settled before keeps its answer."""
     proposals = PendingProposals()
-    done = proposals.add(index=1, term=1, data_bytes=1)
-    lost = proposals.add(index=2, term=1, data_bytes=1)
+    done = proposals.add(index=1, term=1)
+    lost = proposals.add(index=2, term=1)
     proposals.complete_applied_entries([Entry(1, 1)], errors={})
     outcomes = []
 
@@ -176,7 +175,6 @@ async def test_failing_all_proposals_wakes_their_waiters_with_the_error():
     await done.applied()
 
     assert [str(error) for error in outcomes] == ["gone"]
-    assert proposals.bytes == 0
 
 
 async def test_waiters_are_woken_when_leadership_is_gained_and_lost():

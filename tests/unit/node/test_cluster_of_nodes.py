@@ -263,7 +263,7 @@ async def test_proposals_block_while_too_many_entries_are_uncommitted():
                 nursery.start_soon(second)
                 await cluster.ticks("a", 0.5)
                 assert not passed.is_set()
-                assert leader.node.status().uncommitted_bytes == 600
+                assert leader.node.uncommitted_bytes == 600
                 release.set()
         finally:
             release.set()

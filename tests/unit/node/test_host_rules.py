@@ -457,7 +457,7 @@ async def test_rule_10_proposals_over_the_uncommitted_size_limit_are_refused(nur
         bench.node.propose_without_waiting(b"x" * 100)
     with pytest.raises(ProposalDroppedError):
         bench.node.propose_without_waiting(b"x")
-    assert bench.node.status().uncommitted_bytes == 1000
+    assert bench.node.uncommitted_bytes == 1000
     with trio.move_on_after(1) as waiting:
         await bench.node.propose(b"x")
     assert waiting.cancelled_caught

@@ -288,7 +288,7 @@ def beat_position(replica: Replica) -> int:
 def stored(file: BinlogFile, known: str) -> bytes:
     description = file.events[0].data
     if known:
-        description = rewrite_format_description_for_dump(description, from_start=False, log_pos=file.events[0].end)
+        description = rewrite_format_description_for_dump(description, log_pos=file.events[0].end)
     first = 1 + 4 * 7 * bool(known)
     events = [event.data for event in file.events[1:2] + file.events[1 + first :]]
     return description + b"".join(events)

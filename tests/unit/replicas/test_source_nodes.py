@@ -43,7 +43,6 @@ def seen_by_n1(
         member: PeerStatus(
             progress=None,
             facts=PeerFacts(connected=member in connected, is_down=member == ended),
-            seconds_since_last_message=None,
         )
         for member in (N2, N3)
     }
@@ -56,7 +55,6 @@ def seen_by_n1(
         applied=1,
         first_index=1,
         last_index=1,
-        uncommitted_bytes=0,
         peers=peers,
     )
     found = list_replica_failover_nodes(

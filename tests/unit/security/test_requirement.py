@@ -1,7 +1,10 @@
 """REQUIRE, and the names of certificates as MySQL compares them."""
 
+from dataclasses import asdict
+
 import pytest
 
+from kingbus.pb.command_pb2 import TlsRequirement
 from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement, ConnectionTlsProperties, secured
 
 PLAIN = ConnectionTlsProperties()
@@ -35,10 +38,7 @@ def test_each_tls_requirement_admits_only_matching_connections(
 ) -> None:
     assert [each for each in (PLAIN, TLS, KNOWN) if requirement.is_met_by_connection(each)] == met_by
     assert not (requirement.needs_client_certificate and {PLAIN, TLS} & set(met_by))
-    assert AccountTlsRequirement.stored(requirement.to_record() or NONE_STORED) == requirement
-
-
-NONE_STORED = type(AccountTlsRequirement(kind="ANY").to_record())()
+    assert AccountTlsRequirement.stored(TlsRequirement(**asdict(requirement))) == requirement
 
 
 def test_connection_tls_properties_print_in_require_clause_syntax() -> None:

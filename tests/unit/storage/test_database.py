@@ -41,7 +41,7 @@ def path(tmp_path: Path) -> Path:
     for numbers in (range(KEYS // 2), range(KEYS // 2, KEYS)):
         database = Database(made)
         write(database, numbers)
-        database.flush()
+        database._flush_buffers_with_timeout()
         database.close()
     return made
 

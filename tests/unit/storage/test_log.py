@@ -713,7 +713,7 @@ def test_recovery_scan_stops_at_a_record_with_a_lower_term(logs):
     segment: Segment = store._segments[-1]
     fd = logs.disk.open(path)
 
-    replay = SegmentScanner(logs.disk, fd, path, segment.header).run()
+    replay = SegmentScanner(logs.disk, fd, segment.header).run()
 
     assert replay.end == end
     assert "cannot follow" in replay.fault

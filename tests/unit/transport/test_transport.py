@@ -29,7 +29,7 @@ from kingbus.transport.errors import AddressInUseError, CallRefusedError, HelloR
 from kingbus.transport.hello import Lane, Refusal, Verdict, judge
 from kingbus.transport.kept_connections import CONNECTIONS_MAX
 from kingbus.transport.peer import Timings
-from kingbus.transport.queues import LaneQueue, coalesce, lane_of, message_bytes
+from kingbus.transport.queues import APPEND_LANE_TYPES, LaneQueue, coalesce, message_bytes
 from kingbus.transport.transport import Transport
 from tests.support.memory_node import eventually
 from tests.support.processes import free_port
@@ -742,10 +742,10 @@ def test_send_queue_enforces_its_message_count_and_byte_limits():
 
 def test_appends_and_snapshots_use_a_separate_connection_from_other_raft_messages():
     """Empty appends travel behind those with entries, snapshots too; the rest is urgent."""
-    assert lane_of(Message(MessageType.APP)) is Lane.APPEND
-    assert lane_of(Message(MessageType.SNAP)) is Lane.APPEND
-    assert lane_of(Message(MessageType.HEARTBEAT)) is Lane.URGENT
-    assert lane_of(Message(MessageType.APP_RESP)) is Lane.URGENT
+    assert MessageType.APP in APPEND_LANE_TYPES
+    assert MessageType.SNAP in APPEND_LANE_TYPES
+    assert MessageType.HEARTBEAT not in APPEND_LANE_TYPES
+    assert MessageType.APP_RESP not in APPEND_LANE_TYPES
 
 
 async def test_peer_with_an_updated_url_is_reconnected_at_the_new_address():
