@@ -81,19 +81,12 @@ class LeaderFitnessChecker:
         reaches = {name: each.source.reach for name, each in self._channels.channels_by_name().items()}
         return {name: each for name, each in reaches.items() if each.is_replication_enabled}
 
-    async def _probe_source_access_by_channel(self, member_id: int | None = None) -> dict[str, SourceAccessLevel]:
-        """Check whether this member can reach each source server, and return the results by channel name.
-
-        With `member_id`, check that peer's access instead. This is needed for peers whose version is too old to answer
-        `LEADER_FITNESS_RPC_METHOD`.
-        """
+    async def _probe_source_access_by_channel(self) -> dict[str, SourceAccessLevel]:
+        """Check whether this member can reach each source server, and return the results by channel name."""
         found = {}
 
         async def ask(name: str, reach: SourceReachabilityMonitor) -> None:
-            if member_id is None:
-                found[name] = await reach.measure_source_access(SOURCE_PROBE_TIMEOUT_SECONDS)
-            else:
-                found[name] = await reach.measure_legacy_node_source_access(member_id, SOURCE_PROBE_TIMEOUT_SECONDS)
+            found[name] = await reach.measure_source_access(SOURCE_PROBE_TIMEOUT_SECONDS)
 
         async with trio.open_nursery() as nursery:
             for name, reach in self._monitors_of_enabled_sources().items():
@@ -106,14 +99,14 @@ class LeaderFitnessChecker:
         except KingbusError:
             return VoterHealth()
         if reply.status != 200:
-            return VoterHealth(source_access_by_channel=await self._probe_source_access_by_channel(member_id))
+            return VoterHealth()
         said = json.loads(reply.body)
         access = {name: SourceAccessLevel(each) for name, each in said["access"].items()}
         return VoterHealth(
             is_disk_full=said["is_full"],
-            is_damaged=said.get("is_damaged", False),
+            is_damaged=said["is_damaged"],
             source_access_by_channel=access,
-            cpu=_decode_cpu_supply(said.get("cpu")),
+            cpu=_decode_cpu_supply(said["cpu"]),
         )
 
     async def _handle_leader_fitness_request(self, _caller: int, _body: bytes) -> bytes:
@@ -124,5 +117,5 @@ class LeaderFitnessChecker:
 
 
 def _decode_cpu_supply(said: Mapping[str, Any] | None) -> CpuSupply | None:
-    """Decode a peer's report. Members up to 0.7.0 send none, and later ones may send more fields."""
+    """Decode a peer's report, if it has one. A later release may send more fields."""
     return CpuSupply(**{each.name: said[each.name] for each in fields(CpuSupply)}) if said else None

@@ -42,7 +42,7 @@ REPLICA_COLUMNS: Final = {
 
 def build_member_table_rows(report: ClusterHealthReport) -> list[dict[str, Any]]:
     """Return one row for each cluster member for the table in `kingbus status`. If the cluster-wide status is
-    unavailable, as on older versions, the rows come from the plain member list and lack the SINCE column.
+    unavailable, the rows come from the plain member list and lack the SINCE column.
     """
     if report["cluster_status"] is not None:
         return [

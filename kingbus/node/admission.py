@@ -114,7 +114,7 @@ class Admission:
         self.archive_obstacle: Wait | None = None
         """Set by the caller while the archive stands in the way of a founding."""
         self.has_unknown_callers = False
-        """Set by the caller if members connect to this node. Those of 0.2.0 send no invitation."""
+        """Set by the caller if members connect to this node, although no invitation has arrived."""
         self.other_name = ""
         """Set by the caller if members invite another name at this node's address."""
 
@@ -205,9 +205,6 @@ class Admission:
         """Return whether this is a fellow founder whose log has only the entries with which every founder begins."""
         if self._founding is None or answer.cluster.cluster_id != self._founding.cluster.cluster_id:
             return False
-        if answer.last_index is None:
-            # Up to 0.6.0, only the key shows that a leader has written to the log.
-            return not (answer.key_id or answer.leader_id)
         return answer.last_index == len(self._founding.cluster)
 
     def _has_agreed_to(self, founding: NewClusterDecision, members: Iterable[ClusterInfoReply]) -> bool:

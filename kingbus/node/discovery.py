@@ -54,8 +54,8 @@ class ClusterInfoReply:
     log_id: int = 0
     has_leader: bool = False
     """Whether the member knows a leader. Another member's `leader_id` is hidden from a caller that may not see it."""
-    last_index: int | None = None
-    """The end of the member's log. Versions up to 0.6.0 do not say it."""
+    last_index: int = 0
+    """The end of the member's log."""
     is_current: bool = True
     """False while the member replays its log after a start or an election, and so may not know who has run."""
 
@@ -126,7 +126,7 @@ class ClusterInfoReply:
                 requires_tls=bool(found.get("requires_tls", False)),
                 log_id=_checked_log_id(int(found.get("log_id", "0"), 16)),
                 has_leader=bool(found.get("has_leader", found["leader_id"] != "0")),
-                last_index=None if found.get("last_index") is None else int(found["last_index"]),
+                last_index=int(found["last_index"]),
                 is_current=bool(found.get("is_current", True)),
                 acknowledged={
                     int(each, 16): (int(term), int(index))
@@ -157,7 +157,7 @@ class EmptyNodeReply:
 
     `nonce` identifies its process. `cluster_id` follows from its `initial-cluster`, and is 0 unless it is a founder.
     `log_id` is the id with which it would begin the log, or 0 while it has none. `finds_all_empty` says that every
-    member of which it has heard answers as an empty node. Version 0.7.0 does not say that.
+    member of which it has heard answers as an empty node.
     """
 
     name: str
@@ -183,7 +183,7 @@ class EmptyNodeReply:
                 key_id=str(found["key_id"]),
                 stance=Stance(found["stance"]),
                 log_id=_checked_log_id(int(found["log_id"])),
-                finds_all_empty=bool(found.get("finds_all_empty", False)),
+                finds_all_empty=bool(found["finds_all_empty"]),
             )
         except (KeyError, TypeError, ValueError, OverflowError, RecursionError) as error:
             raise ValueError(f"not a description of an empty node: {describe_json_error(error)}") from None

@@ -144,8 +144,8 @@ class InvitationListener:
 
     @property
     def was_contacted_by_member(self) -> bool:
-        """Whether a member of an existing cluster has tried to connect to this empty node. This detects clusters of
-        kingbus 0.2.0, which sends no invitations.
+        """Whether a member of an existing cluster has tried to connect to this empty node. This prevents a second
+        founding even if no invitation arrives.
 
         A member normally identifies itself with a hello message. A member that requires TLS certificates sends no
         hello, but repeatedly starts a TLS handshake with the cluster's server name. A single such connection does not

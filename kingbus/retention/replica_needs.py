@@ -11,7 +11,7 @@ other nodes learn of it. This module must not depend on how the list is sent, st
 import math
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, Final
 
 from kingbus.log import get_logger
@@ -94,17 +94,10 @@ class ReplicaPositionTable:
                     seen_at,
                     _sanitize_host(need.host),
                     dump_refusal_reason=need.dump_refusal_reason,
+                    is_connector=need.is_connector,
                     last_dump=need.last_dump,
                 ),
             )
-        self._note_connector(need)
-
-    def _note_connector(self, need: OldestBinlogNeededByReplica) -> None:
-        """Mark a connector however old the report is, because newer ones of older members lack the mark."""
-        if need.is_connector and (known := self._sights.get((need.replica, need.channel))):
-            known.is_connector = True
-            known.last_dump = known.last_dump or need.last_dump
-            self._add_to_index((need.replica, need.channel))
 
     def _add_to_index(self, key: tuple[str, int]) -> None:
         if self._index is not None:
@@ -142,10 +135,9 @@ class ReplicaPositionTable:
             known = self._sights.get(key)
             seen_at = now - max(0.0, need.seen_seconds_ago)
             # If the replica is flagged here as forgotten or refused, accept an unflagged report only if it is clearly
-            # newer. A node of an earlier kingbus version drops the flag, so the report may just be this node's own
-            # record coming back.
-            may_be_echo = known is not None and is_forgotten_or_refused(known) and not is_forgotten_or_refused(need)
-            margin = STALE_REPORT_MARGIN_SECONDS if may_be_echo else 0
+            # newer.
+            may_be_stale = known is not None and is_forgotten_or_refused(known) and not is_forgotten_or_refused(need)
+            margin = STALE_REPORT_MARGIN_SECONDS if may_be_stale else 0
             if known is None or seen_at - margin > known.last_seen_time:
                 sight = _ReplicaObservation(
                     need.index,
@@ -153,27 +145,23 @@ class ReplicaPositionTable:
                     need.host,
                     need.is_no_longer_tracked,
                     need.dump_refusal_reason,
+                    is_connector=need.is_connector,
                     last_dump=need.last_dump,
                 )
                 self._store_observation(key, sight)
-            self._note_connector(need)
 
     def forget_replica(self, replica: str, index: int, channel: int = 0, *, seconds_ago: float = 0.0) -> None:
         """Stop protecting binlog files for a replica that is gone or has become the source, until it connects again.
 
-        The replica stays listed with a flag, so that the other nodes learn of this. Older kingbus versions ignore the
-        flag, and assume that the replica needs the file at Raft log index `index`.
+        The replica stays listed with a flag, so that the other nodes learn of this.
         """
         sight = _ReplicaObservation(index, self._clock() - seconds_ago, is_no_longer_tracked=True)
         self._store_observation((replica, channel), sight)
 
     def _store_observation(self, key: tuple[str, int], sight: _ReplicaObservation) -> None:
         if (known := self._sights.get(key)) is not None:
-            dump, before = sight.last_dump or known.last_dump, known.last_dump
-            if dump and before and dump.id == before.id and not dump.needs_rows:
-                # A member of 0.8.0 passes the record on without these marks.
-                dump = replace(dump, is_by_position=before.is_by_position, needs_rows=before.needs_rows)
-            sight.is_connector, sight.last_dump = known.is_connector, dump
+            sight.is_connector |= known.is_connector
+            sight.last_dump = sight.last_dump or known.last_dump
         sight.is_connector |= sight.last_dump is not None
         self._sights[key] = sight
         self._add_to_index(key)

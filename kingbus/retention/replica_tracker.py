@@ -192,7 +192,7 @@ class ReplicaTracker:
                 member_id, RETENTION_RPC_METHOD, body, timeout=RPC_TIMEOUT_SECONDS_MAX, repeatable=True
             )
             if reply.status != 200:
-                return  # The other node runs an older kingbus version without this RPC.
+                return
             answer = json.loads(reply.body)
             self._answered(member_id, answer)
             self._merge_reported_retention_needs(answer["replicas"])

@@ -25,8 +25,7 @@ async def check_address(peer: Peer, hello: peer_pb2.Hello, verdict: Verdict, lin
     """Return `verdict` if the sender of `hello` answers at the peer's address, and otherwise a refusal.
 
     The recorded address comes first. One that the sender claims, or a former one, counts only while no other process
-    of the member answers there. `host` is where the sender connects from. A process of 0.7.0 or before names no id,
-    and counts as process 0.
+    of the member answers there. `host` is where the sender connects from.
     """
     if hello.process_id == peer.process_id:
         return verdict

@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.api.codes import NO_SUCH_OPERATION, NOT_PRIMARY
+from kingbus.admin.api.codes import NOT_PRIMARY
 from kingbus.admin.api.errors import UnavailableError, no_leader
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.channels.channel import Channel
@@ -36,8 +36,6 @@ class Verdict:
 
     address: str
     closed: str = ""
-    refusal: UnavailableError | None = None
-    """The error to pass on if the leader runs a release that cannot give a verdict."""
     locations: Mapping[str, Location] = field(default_factory=dict)
 
 
@@ -115,8 +113,7 @@ class PrimaryReads:
     async def verdict(self, channel: str) -> Verdict | None:
         """Return the leader's verdict as of now, or None if this node cannot get it."""
         _, verdicts = self._reads_of(channel)
-        found = await verdicts.fresh()
-        return None if found and found.refusal else found
+        return await verdicts.fresh()
 
     def candidate(self, channel: str) -> str:
         """Return the address of the server that is being promoted, if any."""
@@ -144,8 +141,6 @@ class PrimaryReads:
                 found = await verdicts.fresh(gap)
         if found is None or limit.cancelled_caught:
             raise no_leader()
-        if refusal := found.refusal:
-            raise UnavailableError(str(refusal), hint=refusal.hint, code=refusal.code)
         # Do not reword these messages: the released haproxy.cfg files search them.
         if not found.address:
             raise UnavailableError("no source is stored")
@@ -193,11 +188,6 @@ class PrimaryReads:
         return found
 
     async def _ask_leader(self, channel: str) -> Verdict:
-        try:
-            reply = await self._forward("GET", PRIMARY_CHECK_PATH, {"channel": channel} if channel else {}, wait=False)
-        except UnavailableError as error:
-            if error.code != NO_SUCH_OPERATION:
-                raise
-            return Verdict("", refusal=error)
+        reply = await self._forward("GET", PRIMARY_CHECK_PATH, {"channel": channel} if channel else {}, wait=False)
         locations = prefer_leaders(locate_servers(self._channel(channel).relay.state), reply.get("ips", {}))
         return Verdict(reply["address"].lower(), reply["closed"], locations=locations)

@@ -149,7 +149,7 @@ async def ask_leader_for_unreceived_gtids(
 ) -> SourceStateReport:
     """Ask the leader which transactions the source has that the relay has not received yet.
 
-    The report is empty if there is no leader, or if the leader runs an earlier version.
+    The report is empty if there is no leader.
     """
     with contextlib.suppress(KingbusError):
         report = await forward("GET", SOURCE_GTID_REPORT_PATH, {"channel": channel} if channel else {})

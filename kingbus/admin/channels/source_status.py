@@ -15,7 +15,6 @@ from kingbus.admin.channels.primary_reads import PrimaryReads
 from kingbus.admin.common.audit import who_paused_guards
 from kingbus.admin.common.operation import WRITE_ROUTE_ERROR_STATUSES, ChannelName, Route
 from kingbus.admin.failover.instances import CANDIDATES_PATH, INSTANCES_PATH, add_unchecked_replica_rows
-from kingbus.source.choice.candidates import PASSWORD_WITHHELD_CODE
 
 
 class SourceStatus:
@@ -133,16 +132,11 @@ class SourceStatus:
         }
         body: dict[str, Any] = {name: value for name, value in given.items() if value}
         if to is None:
-            # Append the connected replicas to the result here instead of sending their addresses to the leader. A
-            # leader of an older kingbus version would log in to those addresses with the source's password.
+            # Append the connected replicas here instead of sending their addresses to the leader, which must not log
+            # in to those addresses with the source's password.
             replicas = await self._replica_addresses(channel)
             return add_unchecked_replica_rows(await self._compare_candidates_on_leader(body), replicas, channel)
-        found: list[dict[str, Any]] = await self._compare_candidates_on_leader(body | {"to": to})
-        # Retry with `send_password` only if the leader withheld the replication password from this server. The field is
-        # not sent at first, because leaders of older kingbus versions reject it.
-        if send_password and any(each.get("code") == PASSWORD_WITHHELD_CODE for each in found):
-            found = await self._compare_candidates_on_leader(body | {"to": to, "send_password": True})
-        return found
+        return await self._compare_candidates_on_leader(body | {"to": to, "send_password": send_password})
 
     @Route(
         "GET",
@@ -163,8 +157,8 @@ class SourceStatus:
         try:
             found: list[dict[str, Any]] = await self._forward("GET", CANDIDATES_PATH, body)
         except ForwardedError as error:
-            # A leader of 0.9.0 rejects the first two, and one of 0.2.0 also `accept_loss`. They lack those checks.
-            unknown = next((name for name in ("planned", "read_ddl", "accept_loss") if name in body), None)
+            # A leader of 0.9.0 rejects these fields, and lacks their checks.
+            unknown = next((name for name in ("planned", "read_ddl") if name in body), None)
             if status_of(error) != 400 or unknown is None:
                 raise
             rest = {name: value for name, value in body.items() if name != unknown}

@@ -11,8 +11,6 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from kingbus.admin.api import schema
-from kingbus.admin.api.codes import NO_SUCH_OPERATION
-from kingbus.admin.api.errors import UnavailableError
 from kingbus.errors import KingbusError
 
 CHANGE_APPROVALS_PATH: Final = "/internal/source/approvals"
@@ -69,13 +67,7 @@ async def with_address_approvals(
         return
 
     async def change(**fields: object) -> None:
-        try:
-            await forward("PUT", CHANGE_APPROVALS_PATH, {"channel": named.channel, **fields})
-        except UnavailableError as error:
-            # Ignore the error "no such operation". It comes from a leader that runs kingbus 0.4.0, which has no list of
-            # addresses approved for automatic failover.
-            if error.code != NO_SUCH_OPERATION:
-                raise
+        await forward("PUT", CHANGE_APPROVALS_PATH, {"channel": named.channel, **fields})
 
     if not is_admin:
         await change(stores_list=True)

@@ -95,17 +95,6 @@ _SOURCE_LOST_PROBE_RESULTS: Final = frozenset({"none", "frozen", *_SOURCE_LOSS_R
 _UNVERIFIED_PROBE_RESULTS: Final = frozenset(get_args(UnverifiedHistoryReason))
 _REFUSED_PROBE_RESULTS: Final = frozenset({"refuses", "locked-out"})
 _SOURCE_ALIVE_PROBE_RESULTS: Final = _LOGGED_IN_PROBE_RESULTS | {"busy", "refuses", "restarted", "stranger"}
-_LEGACY_RESULT_BY_PROBE_RESULT: Final[Mapping[SourceProbeResult, SourceProbeResult]] = {
-    "frozen": "none",
-    "stalled": "unknown",
-    "unresolved": "unknown",
-    "lacking": "none",
-    "unfit-stranger": "none",
-    "locked-out": "refuses",
-    "silent": "busy",
-    "restarted": "busy",
-    "stranger": "busy",
-}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -366,17 +355,6 @@ class SourceReachabilityMonitor:
                 return SourceAccessLevel.LOGIN
         return SourceAccessLevel.GREETING if is_greeted and (leads or not recent) else SourceAccessLevel.NONE
 
-    async def measure_legacy_node_source_access(self, member_id: int, seconds: float) -> SourceAccessLevel:
-        """Ask a node of an older kingbus version to try logging in to the source, and return LOGIN or NONE. The result
-        helps to choose a Raft leader that can reach the source.
-        """
-        if self._probe is not None and self._probe.answer == "refuses" and not self._has_live_binlog_dump():
-            # The source has refused this node's login, so do not ask a node of an older kingbus version to try. That
-            # node would repeat the refused login at every request, which could lock the account.
-            return SourceAccessLevel.NONE
-        answer = await self._ask_member(member_id, self._source_address(), seconds)
-        return SourceAccessLevel.LOGIN if answer in _LOGGED_IN_PROBE_RESULTS else SourceAccessLevel.NONE
-
     def _has_live_binlog_dump(self) -> bool:
         link = self._receiver.get_session_state()
         return link.is_running and link.source_silence_seconds < LEADER_LINK_SILENCE_SECONDS
@@ -438,8 +416,7 @@ class SourceReachabilityMonitor:
             if member_id == self._node.status().member_id:
                 answer = await self.probe_source_liveness(_NO_LOGIN)
             else:
-                # A member of 0.6.0 does not say at a test whether it resolves the name.
-                is_tested = trio.current_time() < self._doubted_until and member_id not in self._unresolved
+                is_tested = trio.current_time() < self._doubted_until
                 answer = await self._ask_member(
                     member_id, _TEST_CONNECTION if is_tested else _NO_LOGIN, _ROLL_CALL_SECONDS
                 )
@@ -613,6 +590,7 @@ class SourceProbeRpc:
         """The outage token from each member's last reply, by channel and member."""
 
     async def ask(self, channel: str, member_id: int, address: str, seconds: float) -> SourceProbeResult:
+        # A member of 0.9.0 gives coarser answers without `knows_frozen`.
         question = {"channel": channel, "address": address, "knows_frozen": True}
         try:
             question["token"] = self._tokens.get((channel, member_id), "")
@@ -629,11 +607,7 @@ class SourceProbeRpc:
         question = json.loads(body)
         monitor = self._of(question["channel"])
         # A question can wait in a socket throughout an outage, and then says nothing about it.
-        if question.get("is_checked") is True and question.get("token") == monitor.outages.token():
+        if question["is_checked"] and question["token"] == monitor.outages.token():
             monitor.outages.note_checked()
         answer = await monitor.probe_source_liveness(question["address"])
-        # The calling leader runs kingbus 0.3.0, so translate newer check results, such as `frozen`, to values that it
-        # knows.
-        if not question.get("knows_frozen"):
-            return _LEGACY_RESULT_BY_PROBE_RESULT.get(answer, answer).encode()
-        return (f"{answer} {monitor.outages.token()}" if "token" in question else answer).encode()
+        return f"{answer} {monitor.outages.token()}".encode()

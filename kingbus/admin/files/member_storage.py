@@ -99,8 +99,6 @@ class MemberStorageOperations:
             reply = await self._transport.call(member.id, STORAGE_RPC_METHOD, body, timeout=STORAGE_RPC_SECONDS_MAX)
         except KingbusError as error:
             raise UnavailableError(f"the member does not answer at its peer-url: {error}") from error
-        if reply.status == 404:
-            raise UnavailableError("the member is too old to be asked through another one", hint="upgrade it")
         if reply.status != 200:
             raise UnavailableError(f"the member refuses the question: {reply.message}")
         answer = _Answer.model_validate_json(reply.body)

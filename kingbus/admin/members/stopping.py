@@ -2,7 +2,7 @@
 
 Each node keeps only its own intent, and asks the other voters for theirs. It says that it goes before it asks for the
 last time, so of two nodes that try at once, at least one sees the other. The leader has no part in this, because
-leaders change just when nodes stop, and a leader of 0.8.0 could not take it.
+leaders change just when nodes stop.
 """
 
 import json
@@ -19,7 +19,6 @@ from kingbus.admin.common.operation import Route
 from kingbus.errors import KingbusError
 from kingbus.health.stop_turns import Intent, OtherVoter, Turn, decide_turn
 from kingbus.log import get_logger
-from kingbus.node.discovery import HEALTH_RPC_METHOD
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.problems import Problem, ProblemCode
 from kingbus.transport.transport import Transport
@@ -167,16 +166,15 @@ class StopTurns:
         answers: dict[int, _Answer] = {}
 
         async def ask(member_id: int) -> None:
-            call = self._transport.call
             with suppress(KingbusError, ValueError, KeyError, TypeError):
-                reply = await call(member_id, STOP_RPC_METHOD, news, _ANSWER_SECONDS_MAX, repeatable=True)
-                if reply.status == 404:  # Members up to 0.8.0 wait for no turn.
-                    reply = await call(member_id, HEALTH_RPC_METHOD, b"", _ANSWER_SECONDS_MAX, repeatable=True)
+                reply = await self._transport.call(
+                    member_id, STOP_RPC_METHOD, news, _ANSWER_SECONDS_MAX, repeatable=True
+                )
                 found = json.loads(reply.body)
                 answers[member_id] = _Answer(
                     applied=int(found["applied"]),
                     has_leader=found["leader_id"] != "0",
-                    intent=Intent(found.get("intent", Intent.STAYS)),
+                    intent=Intent(found["intent"]),
                 )
 
         async with trio.open_nursery() as nursery:

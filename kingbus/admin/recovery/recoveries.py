@@ -280,7 +280,6 @@ class RecoveryOperations:
                 status = await self._sources.receiver(channel)
             except KingbusError:
                 return None
-            # Use `get`, because a leader of an older kingbus version does not report `received_until`.
             text = status.get("received_until")
             # `received_until` is measured by the source's clock. If that clock runs ahead, subtract the difference,
             # because the time of a transaction is taken to be no later than its arrival at the relay.

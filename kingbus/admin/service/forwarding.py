@@ -5,14 +5,13 @@ this node sees the change. If there is no leader, it waits for twice the electio
 """
 
 import json
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Any
 
 import trio
 from google.protobuf.message import Message
 
-from kingbus.admin.api import replies
 from kingbus.admin.api.codes import NO_SUCH_OPERATION, NODE_DISPLACED, NODE_UNREACHED
 from kingbus.admin.api.errors import (
     BadRequestError,
@@ -37,7 +36,6 @@ from kingbus.admin.common.operation import (
     call_with_named_arguments,
 )
 from kingbus.admin.common.proposals import require_command_version
-from kingbus.admin.files.purges import PURGE_PATH
 from kingbus.admin.service.anonymity import CLUSTER_NEEDS_AUTH_HINT, is_anonymous_request
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
@@ -89,7 +87,6 @@ class LeaderRequestForwarder:
         election_timeout: float,
         channel: Callable[[str], Channel],
         has_identity: Callable[[], Awaitable[bool]] | None,
-        files: Callable[[str], AsyncIterator[Sequence[replies.FileData]]],
     ) -> None:
         self._node = node
         self._relays = relays
@@ -97,7 +94,6 @@ class LeaderRequestForwarder:
         self._election_timeout = election_timeout
         self._channel = channel
         self._has_identity = has_identity
-        self._files = files
         self.node_ended = trio.Event()
         """Set when this node shuts down and stops applying Raft log entries. A forwarded request then stops waiting for
         its change to be applied here.
@@ -221,6 +217,7 @@ class LeaderRequestForwarder:
     async def _send_request_to_leader(
         self, leader_id: int, method: str, path: str, body: object, *, wait: bool
     ) -> tuple[bool, Any]:
+        # Without `lists_files`, a leader of 0.9.0 would answer a purge with the list of all remaining files.
         fields = {"method": method, "path": path, "body": body, "lists_files": True}
         if is_anonymous_request():
             fields["anonymous"] = True
@@ -325,11 +322,6 @@ class LeaderRequestForwarder:
                 self._reject_anonymous_if_auth_required()
             data = await self._perform_as_leader(request["method"], request["path"], request["body"])
             index = self._relays.applied_index
-            if request["path"] == PURGE_PATH and not request.get("lists_files"):
-                # A node of an older kingbus version expects the reply to a purge to list the remaining binlog files.
-                # Newer nodes build that list themselves.
-                pieces = self._files(request["body"].get("channel", ""))
-                data = [file.model_dump() async for piece in pieces for file in piece]
             answer = {"status": 200, "body": {"data": data}, "applied_index": index}
         except (NotLeaderError, ProposalDroppedError) as error:
             answer = {"status": _STATUS_NOT_LEADER, "body": body_of(error), "applied_index": 0}

@@ -139,7 +139,6 @@ class AdminOperationRegistry:
             election_timeout=election_timeout,
             channel=channel,
             has_identity=services.wait_for_cluster_identity,
-            files=files.files,
         )
         self.forward = forward = self.forwarding.forward_to_leader
         self.handle_call = self.forwarding.handle_forwarded_request

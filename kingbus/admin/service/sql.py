@@ -250,8 +250,7 @@ class AdminSqlStatementExecutor:
         when = datetime.fromtimestamp(before, UTC).isoformat() if before is not None else ""
         body = {"before": when} if when else {"to": to}
         lost: list[dict[str, str]] = []
-        # Purge even if the affected replicas cannot be listed, because a leader of an older kingbus version lacks that
-        # operation.
+        # Purge even if the affected replicas cannot be listed.
         with suppress(KingbusError):
             lost = await self._forward_to_leader("GET", PURGE_PATH, body)
         try:

@@ -1,7 +1,7 @@
 """Measures how far a node lags behind the Raft leader, in bytes of binary log and in seconds.
 
 The lagging node cannot know this itself, so the leader looks up the data that follows that node's applied Raft index.
-If the leader does not answer or is too old, this node's own log is used.
+If the leader does not answer, this node's own log is used.
 """
 
 import contextlib

@@ -76,10 +76,4 @@ def find_standstill(
         reasons += [f"the leader has no connection to it: {note.error}"] if note.error else []
         text += f": {'; '.join(reasons)}"
         action = f"repair the network, so that {member.name} reaches {there}, and {leader.name} reaches {here}"
-    elif not notes.get(member.id):
-        # Up to 0.7.0, a member that was away dials a moved leader at its old address, and reports no errors.
-        action = (
-            f"upgrade kingbus on {member.name}, or let it catch up under another leader: "
-            "`kingbus member transfer-leader`"
-        )
     yield Problem(code=ProblemCode.MEMBER_STUCK, text=text, action=action)

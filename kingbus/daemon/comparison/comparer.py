@@ -209,7 +209,7 @@ class LogComparer:
         return facts is not None and facts.connected_since is not None and facts.connected_since <= since
 
     async def _exchange(self, member_id: int) -> tuple[LogSummary, LogSummary] | None:
-        """Return this node's summary and the member's, or None if the member is too old or does not know this node."""
+        """Return this node's summary and the member's, or None if the member does not know this node."""
         own = self._summarize()
         question = LogSummary(stored_index=own.stored_index, committed=own.committed)
         if self._has_proof(member_id):
@@ -219,7 +219,7 @@ class LogComparer:
             member_id, COMPARE_RPC_METHOD, question.SerializeToString(), COMPARE_RPC_SECONDS_MAX
         )
         self._peers[member_id].knows_this_node = reply.status != 403
-        if reply.status in {403, 404}:
+        if reply.status == 403:
             return None
         if reply.status != 200:
             raise CallRefusedError(reply.status, reply.message)

@@ -146,8 +146,6 @@ class FileOffers:
             )
         except KingbusError:
             return None
-        if reply.status == 404:
-            return Standing(obstacle="the leader runs an older version of kingbus")
         if reply.status != 200:
             return None
         answer = json.loads(reply.body)

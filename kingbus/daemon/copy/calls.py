@@ -20,8 +20,6 @@ QUIET, BUSY = b"\0", b"\1"
 semi-sync commits, so the reader has to pause between reads.
 """
 
-UNKNOWN_RPC_METHOD_STATUS: Final = 404
-"""The reply status from a member whose kingbus version is too old to let peers copy its data files."""
 UNUSABLE_DONOR_STATUS: Final = 409
 EXPIRED_OFFER_STATUS: Final = 410
 """The reply status when a member no longer holds the set of data files that a peer was downloading.

@@ -225,10 +225,6 @@ class Recipient:
                 if reply.status == 200:
                     said = json.loads(reply.body)
                     found[member_id] = DonorStatus(**{f.name: said[f.name] for f in fields(DonorStatus)})
-                elif reply.status == calls.UNKNOWN_RPC_METHOD_STATUS:
-                    found[member_id] = DonorStatus(
-                        refusal="data files cannot be copied while a member runs an older version of kingbus"
-                    )
 
         async with trio.open_nursery() as nursery:
             for member_id in member_ids:

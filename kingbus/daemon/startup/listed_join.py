@@ -83,8 +83,7 @@ async def ask_to_be_added(config: Config, admission: Admission, port: Transport,
         except KingbusError as error:
             admission.addition_refusal = str(error)
         else:
-            is_old = reply.status == 404
-            admission.addition_refusal = f"the member at {url} runs an earlier version" if is_old else reply.message
+            admission.addition_refusal = reply.message
             if reply.status == 200:
                 _log.info("the cluster has added this node", asked=url)
         await trio.sleep(_RETRY_SECONDS)

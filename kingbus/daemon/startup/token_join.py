@@ -44,9 +44,9 @@ JOIN_ATTEMPTS_PER_MEMBER_MAX: Final = 3
 """How many times a joining node sends its join request to each existing cluster member before it gives up."""
 JOIN_RETRY_SECONDS: Final = 0.1
 SELF_CREATED_TOKEN_TTL_SECONDS: Final = 600
-_TOKENS_UNSUPPORTED_STATUSES: Final = frozenset({404, 405, 409, 503})
+_TOKENS_UNSUPPORTED_STATUSES: Final = frozenset({409, 503})
 """The HTTP statuses with which the admin API signals that it cannot create a join token, because the member uses no
-TLS, or because the member or the leader runs an older kingbus version.
+TLS, or because the cluster cannot store one now.
 """
 
 
@@ -135,8 +135,7 @@ def create_join_token_for_self(api: AdminClient) -> TokenText | None:
     """Create a token with which this node can join the cluster, using the admin API login of `api`.
     Makes a blocking HTTP request, and raises AdminApiError if that fails.
 
-    Return None if the cluster does not support join tokens, because it runs an older kingbus version or its members use
-    no TLS.
+    Return None if the cluster does not support join tokens, because its members use no TLS.
     """
     secret = new_secret()
     request: CreateToken = {"ttl": SELF_CREATED_TOKEN_TTL_SECONDS, "secret_hash": hash_of(secret)}

@@ -40,8 +40,8 @@ def plan_replica_moves(nodes: Sequence[ReplicaFailoverNode]) -> dict[str, str]:
     can_take = [node for node in nodes if node.accepts_new_replicas]
     takers = [node for node in can_take if not node.leads] or can_take
     if not takers or any(node.replicas is None for node in can_take):
-        # Move no replica if no relay node accepts replicas, or if a node runs an older kingbus version that does not
-        # report its replicas, so that the load is unknown.
+        # Move no replica if no relay node accepts replicas, or if a node has not reported its replicas, so that the
+        # load is unknown.
         return {}
     alike = _find_ambiguous_replicas(nodes)
     moving = _sort_by_stable_hash(replica for node in nodes if node not in takers for replica in node.replicas or ())

@@ -141,11 +141,6 @@ def test_a_node_that_starts_before_it_is_added_joins_afterwards(is_new):
     assert (found.path, found.identity.member_id, found.identity.log_id) == ("join", 7, OLD_LOG)
 
 
-def test_a_founder_of_an_older_version_is_followed_without_a_log_id():
-    assert hear(empty("a"), running("b", log_id=0, last_index=None)).identity.log_id == 0
-    assert hear(empty("a"), running("b", log_id=0, last_index=None, key_id="key")).awaited == ("c",)
-
-
 @pytest.mark.parametrize("nonsense", [b"", b"[]", b"{}", replace(empty("a").reply, log_id=-1).encode()])
 def test_a_malformed_answer_is_refused(nonsense):
     with pytest.raises(ValueError, match="not a description of an empty node"):

@@ -23,8 +23,6 @@ from kingbus.sql.queries import Session
 from tests.support.relay.purger import Answer, DefaultChannel, Rig
 from tests.support.replicas.served_properties import MemorySource
 
-RELEASED_FIELDS = 8
-"""How many fields of a record version 0.7.0 reads and passes on."""
 FIXED_UUID = "51e89af9-e4f4-11f1-8609-02fc00000001"
 
 
@@ -83,7 +81,6 @@ class Node(DefaultChannel):
     def __init__(self, site: Site, flavor: str) -> None:
         super().__init__(site.rig)
         self.registry = ConnectionRegistry(MemorySource(flavor=flavor), clock=trio.current_time)
-        self.is_released = False
         self.is_cut_off = False
         self.tracker = ReplicaTracker(
             transport=site,
@@ -128,8 +125,6 @@ class Site:
         node, told = self.nodes[target], json.loads(body)["replicas"]
         if node.is_cut_off:
             return Answer(b"", 503)
-        if node.is_released:
-            told = [each[:RELEASED_FIELDS] for each in told]
         return Answer(json.dumps({"replicas": node.tracker.exchange_replica_table(told)}).encode())
 
     async def lead(self) -> None:
@@ -309,9 +304,8 @@ async def test_connector_continues_its_record_of_an_older_version(autojump_clock
         assert await site.held() == [2, 3]
 
 
-async def test_what_a_connector_said_survives_older_members_and_the_saved_file(autojump_clock) -> None:
+async def test_what_a_connector_said_survives_the_saved_file(autojump_clock) -> None:
     async with three_nodes() as site:
-        site.nodes[2].is_released = True
         await site.visit(replace(POLLING, uuid=lambda: FIXED_UUID), 1, 2)
         assert await site.held() == [2]
         saved = json.dumps(encode_retention_needs(site.tracker.list_replicas_to_save()))

@@ -63,7 +63,7 @@ def test_replica_forget_removes_the_replica_from_retention_tracking_on_all_nodes
     there.merge_reported_positions(decode_retention_needs(encode_retention_needs(here.list_all_replicas())))
     assert here.list_unforgotten_replicas() == there.list_unforgotten_replicas() == []
     here.merge_reported_positions([OldestBinlogNeededByReplica(replica="a", index=15, seen_seconds_ago=0, channel=3)])
-    assert here.list_unforgotten_replicas() == [], "an earlier version does not know the mark"
+    assert here.list_unforgotten_replicas() == [], "the report may be stale"
     clock.now += 11
     there.record_attached_replica("a", 20, 3, "db7")
     here.merge_reported_positions(decode_retention_needs(encode_retention_needs(there.list_all_replicas())))
@@ -81,7 +81,7 @@ def test_refused_replica_is_marked_on_all_nodes_until_it_reconnects() -> None:
     )
     there.record_replica_disconnect(OldestBinlogNeededByReplica(replica="a", index=10, seen_seconds_ago=3))
     there.merge_reported_positions(decode_retention_needs(encode_retention_needs(here.list_all_replicas())))
-    here.merge_reported_positions(decode_retention_needs([["a", 10, 1.0]]))  # an earlier version does not know the mark
+    here.merge_reported_positions(decode_retention_needs([["a", 10, 1.0]]))  # a stale report
     assert (
         here.list_unforgotten_replicas()[0].dump_refusal_reason
         == there.list_unforgotten_replicas()[0].dump_refusal_reason
@@ -155,7 +155,7 @@ def test_replica_names_from_peers_are_escaped_and_truncated_to_255_characters() 
     assert len(need.replica) == 255
 
 
-def test_a_connector_stays_marked_when_an_older_member_reports_it() -> None:
+def test_a_connector_stays_marked_when_a_report_lacks_the_mark() -> None:
     here, there = ReplicaPositionTable(Clock()), ReplicaPositionTable(Clock())
     here.record_replica_disconnect(
         OldestBinlogNeededByReplica(replica="a", index=5, seen_seconds_ago=3, is_connector=True)

@@ -5,8 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from kingbus.admin.api.codes import NO_SUCH_OPERATION
-from kingbus.admin.api.errors import UnavailableError, no_leader
+from kingbus.admin.api.errors import no_leader
 from kingbus.admin.channels.primary_reads import PrimaryReads
 from kingbus.admin.channels.primary_watch import NOBODY, PrimaryWatch, Question
 from kingbus.admin.failover.promotions import WRITABILITY_UNKNOWN_TEXT
@@ -99,10 +98,3 @@ async def test_a_thousand_questions_share_one_read_a_second(node, autojump_clock
         for _ in range(1000):
             proxies.start_soon(node.ask, FIRST)
     assert node.reads < 30
-
-
-async def test_a_leader_that_is_too_old_is_not_reported_as_missing(node, autojump_clock):
-    node.verdict = UnavailableError("this needs a later version", code=NO_SUCH_OPERATION)
-    with pytest.raises(UnavailableError, match="later version"):
-        await node.check(FIRST, "")
-    assert await node.ask(FIRST) is None

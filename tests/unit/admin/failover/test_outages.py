@@ -29,9 +29,6 @@ async def test_a_question_from_before_an_outage_proves_nothing(mock_clock):
         await rpc.handle_probe_request(1, sent[-1])
         assert not outages.is_checked()
 
-    older = b'{"channel": "", "address": "db1:3306", "knows_frozen": true}'
-    assert await rpc.handle_probe_request(1, older) == b"unresolved"
-
 
 def test_the_emergency_exit_waits_longer_than_a_time_without_a_leader_that_counts_as_an_election():
     assert RELAY_SILENCE_SECONDS > LEADERLESS_OUTAGE_SECONDS

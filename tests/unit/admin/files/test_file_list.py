@@ -1,7 +1,5 @@
 """The list of files is what it always was, whoever made which part of it when."""
 
-import json
-
 import pytest
 
 from kingbus.admin.files import file_list
@@ -10,7 +8,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import Command, Purge
 from kingbus.state import packed_sets
 from kingbus.state.relay_state import RelayState
-from tests.support.admin.fakes import FakeArchive, FakeArchivedFile, Pair
+from tests.support.admin.fakes import FakeArchive, FakeArchivedFile
 from tests.support.relay_logs import (
     UUID_A,
     UUID_B,
@@ -122,15 +120,3 @@ async def test_files_purged_during_a_listing_are_omitted(monkeypatch: pytest.Mon
             purge = Purge(first_index=state.file(4).first_index)
             assert state.apply(state.index + 1, Command(purge=purge)).is_accepted
     assert names == ["binlog.000001", "binlog.000004", "binlog.000005"]
-
-
-async def test_purge_forwarded_by_an_older_member_returns_the_remaining_binlogs() -> None:
-    """It passes on the leader's answer; one of this version lists its own files."""
-    pair = Pair()
-    pair.n1.purger.held = {"binlog.000002"}
-    asked = {"method": "POST", "path": "/binlog/purge", "body": {"to": "binlog.000002"}}
-    told = {}
-    for more in ({}, {"lists_files": True}):
-        answer = await pair.n1.operations.handle_call(pair.n2.node.id, json.dumps(asked | more).encode())
-        told[bool(more)] = json.loads(answer)["body"]["data"]
-    assert told == {False: [], True: ""}
