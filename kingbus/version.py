@@ -14,13 +14,23 @@ present files. `setup.py` runs this file, which may therefore import only the st
 """
 
 import hashlib
+import re
 from functools import cache
 from pathlib import Path
 from typing import Final
 
 RELEASE: Final = "0.9.0"
+OLDEST_PEER_RELEASE: Final = "0.9.0"
+"""The oldest release whose members can run beside this one."""
+FULL_STOP_UPGRADE_ADVICE: Final = "stop all nodes, upgrade them, and start them"
 _PACKAGE_DIRECTORY: Final = Path(__file__).parent
 _DIGESTED_FILE_SUFFIXES: Final = frozenset({".py", ".html", ".css", ".js"})
+
+
+def is_release_before(version: str, release: str) -> bool:
+    """Tell whether `version` is of an earlier release than `release`. A text that is no version is not."""
+    found, oldest = (re.match(r"(\d{1,9})\.(\d{1,9})\.", each) for each in (version, release))
+    return bool(found and oldest and [*map(int, found.groups())] < [*map(int, oldest.groups())])
 
 
 def version_from_file_digest(package: Path = _PACKAGE_DIRECTORY) -> str:

@@ -6,6 +6,7 @@ from typing import Any
 
 from kingbus.api_types import ClusterMemberData, MemberStatusData
 from kingbus.problems import NEXT_LOGIN_FAILS_WARNING_PREFIX
+from kingbus.version import FULL_STOP_UPGRADE_ADVICE, OLDEST_PEER_RELEASE, is_release_before
 
 _STOP_ORDER_BY_ROLE = {"learner": 0, "voter": 1, "leader": 2}
 
@@ -52,6 +53,21 @@ def mark_lagging_members(
     return [replace(each, is_lagging=each.applied_index is not None and each.applied_index < newest) for each in now]
 
 
+def _explain_old_members(members: Sequence[MemberUpgradeState], member: MemberUpgradeState) -> str:
+    """Say why members of an old release forbid upgrading `member` now, or return "".
+
+    An upgraded member refuses them. So they go first, and that works only if the other voters are a majority.
+    """
+    old = [each.name for each in members if is_release_before(each.version or "", OLDEST_PEER_RELEASE)]
+    if not old:
+        return ""
+    who = f"{', '.join(old)} {'is' if len(old) == 1 else 'are'} older than {OLDEST_PEER_RELEASE}"
+    voters = [each.name for each in members if each.role != "learner"]
+    if 2 * sum(name not in old for name in voters) <= len(voters):
+        return f"{who}: {FULL_STOP_UPGRADE_ADVICE}"
+    return "" if member.name in old else f"{who}, and must be upgraded or removed first"
+
+
 def build_upgrade_table_rows(
     members: Sequence[MemberUpgradeState], *, can_reconnect: bool = True
 ) -> list[dict[str, Any]]:
@@ -72,7 +88,9 @@ def build_upgrade_table_rows(
         late = [name for name in left if name in lagging]
         staying = len(left) - len(missing) - len(late)
         reason = ""
-        if not has_leader:
+        if too_old := _explain_old_members(members, member):
+            reason = too_old
+        elif not has_leader:
             reason = "there is no leader"
         elif member.role != "learner" and staying < needed:
             faults = [

@@ -16,6 +16,7 @@ from kingbus.membership.errors import MembershipError
 from kingbus.membership.member import normalize_url
 from kingbus.pb import peer_pb2
 from kingbus.transport.codec import PROTOCOL
+from kingbus.version import FULL_STOP_UPGRADE_ADVICE, is_release_before
 
 # At most this many of the addresses that another node lists in its handshake are considered. The limit is far above the
 # number of addresses that a machine has.
@@ -93,12 +94,31 @@ class Verdict:
         )
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OldestPeer:
+    """The oldest node that is accepted. By default, every node is."""
+
+    command_version: int = 1
+    release: str = "0.0.0"
+
+    def accepts(self, hello: peer_pb2.Hello) -> bool:
+        """Judge a member by its command version. Other callers send none, and are judged by their release."""
+        if hello.command_version:
+            return hello.command_version >= self.command_version
+        return not is_release_before(hello.version, self.release)
+
+
+ANY_PEER = OldestPeer()
+
+
 def logs_differ(own_id: int, other_id: int) -> bool:
     """Return whether two log ids are both known, and are not the same."""
     return bool(own_id and other_id) and own_id != other_id
 
 
-def judge(hello: peer_pb2.Hello, *, member_id: int, cluster: Cluster, log_id: int = 0) -> Verdict:
+def judge(
+    hello: peer_pb2.Hello, *, member_id: int, cluster: Cluster, log_id: int = 0, oldest: OldestPeer = ANY_PEER
+) -> Verdict:
     """Decide whether to accept a connection from another node, given that node's handshake message and this node's view
     of the cluster membership.
 
@@ -125,6 +145,12 @@ def judge(hello: peer_pb2.Hello, *, member_id: int, cluster: Cluster, log_id: in
         return Verdict(code=Refusal.RECEIVER, reason=f"meant for member {hello.receiver:x}, this is {member_id:x}")
     if hello.sender in cluster.removed:
         return Verdict(code=Refusal.REMOVED, reason=f"member {hello.sender:x} was removed from the cluster")
+    if not oldest.accepts(hello):
+        return Verdict(
+            code=Refusal.VERSION,
+            reason=f"the connecting node (kingbus {hello.version!r}) is older than {oldest.release}, and cannot run "
+            f"beside this version: {FULL_STOP_UPGRADE_ADVICE}",
+        )
     return _decide_if_sender_may_connect(hello, lane, cluster)
 
 

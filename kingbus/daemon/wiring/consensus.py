@@ -21,10 +21,12 @@ from kingbus.node.discovery import register_discovery_rpc_handlers
 from kingbus.node.machine import FastPathComponents
 from kingbus.node.raft_driver import NodeSettings, RaftDriver
 from kingbus.relay.snapshots import RelaySnapshots
-from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX
+from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX, COMMAND_FORMAT_VERSION_MIN
 from kingbus.storage.snapshot_files import write_log_start_snapshot_file
 from kingbus.threads import BlockingCallRunner, RaftLogWriterThread
+from kingbus.transport.hello import OldestPeer
 from kingbus.transport.transport import Transport
+from kingbus.version import OLDEST_PEER_RELEASE
 
 
 class ConsensusComponents:
@@ -55,6 +57,7 @@ class ConsensusComponents:
             cluster=prepared.expected_membership or prepared.cluster,
             random=generator,
             command_version=COMMAND_FORMAT_VERSION_MAX,
+            oldest_peer=OldestPeer(command_version=COMMAND_FORMAT_VERSION_MIN, release=OLDEST_PEER_RELEASE),
             security=self.peer_tls,
             process_id=opened.process_id,
         )

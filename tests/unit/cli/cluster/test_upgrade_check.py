@@ -22,7 +22,7 @@ def member(
     name: str, role: str = "voter", *, applied: int | None = INDEX, log_version: int | None = 8
 ) -> MemberUpgradeState:
     return MemberUpgradeState(
-        name=name, role=role, version="0.1.0", raft_log_format_version=log_version, applied_index=applied
+        name=name, role=role, version="0.9.0+g1a2b3c4d5", raft_log_format_version=log_version, applied_index=applied
     )
 
 
@@ -42,6 +42,19 @@ def test_upgrade_check_lets_every_healthy_member_stop_and_lists_the_leader_last(
     assert [row["name"] for row in rows] == ["n4", "n2", "n3", "n1"]
     assert all(row["can_stop"] for row in rows)
     assert summarize_stoppable_members(rows) == "Each member can be stopped now, one at a time: n4, n2, n3, n1"
+
+
+def test_the_check_fails_while_a_member_is_older_than_the_last_release() -> None:
+    """Even a dead one counts. A stored log version does not, since it is old for a moment after an upgrade."""
+    old, first = (
+        replace(DOWN, version="0.8.0+g2f50575a"),
+        "n3 is older than 0.9.0, and must be upgraded or removed first",
+    )
+    assert reasons(LEADER, member("n2"), old) == {"n1": first, "n2": first, "n3": ""}
+    assert set(reasons(LEADER, replace(member("n2"), version="0.1.0"), old).values()) == {
+        "n2, n3 are older than 0.9.0: stop all nodes, upgrade them, and start them"
+    }
+    assert not any(reasons(LEADER, member("n2"), replace(member("n3", log_version=3), version="0.10.0")).values())
 
 
 def test_a_member_can_be_stopped_only_if_an_up_to_date_majority_remains() -> None:
