@@ -89,7 +89,6 @@ SECTIONS = {
     "members": ("members.md", "Changing the members"),
     "upgrading": ("upgrading.md", "Upgrading"),
     "newer-python": ("upgrading.md", "A newer Python"),
-    "older-releases": ("upgrading.md", "From older releases"),
     "disaster": ("disasters.md", "Lost disks and lost majorities"),
     "security": ("security.md", "Securing a cluster"),
     "security-by-hand": ("by-hand.md", "Securing a cluster by hand"),

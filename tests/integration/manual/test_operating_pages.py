@@ -63,7 +63,6 @@ ELSEWHERE = {
     "manifest-repairs": "the tests of `member add`, without pods",
     "setup": "scripts/drill site",
     "newer-python": "scripts/drill site --year",
-    "older-releases": "scripts/drill upgrade",
     **dict.fromkeys(
         ("replacing", "adding", "retiring", "new-secrets", "site-upgrade", "lost-folder"), "scripts/drill site --year"
     ),
