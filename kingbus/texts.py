@@ -11,7 +11,7 @@ import re
 import shlex
 from collections.abc import Callable, Iterable
 from pathlib import PurePath
-from typing import Final
+from typing import Any, Final
 
 DISPLAYED_TEXT_CHARS_MAX = 255
 """The default length in characters to which untrusted text is cut for display. It fits any MySQL host name (255
@@ -152,6 +152,13 @@ def format_shell_arguments(name: str, **options: object) -> str:
 def quote_sql_string(text: str) -> str:
     """Quote `text` as an SQL string literal."""
     return "'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
+
+
+def decode_if_bytes(value: Any) -> Any:
+    """Return `value` as a string if it is bytes, because some MySQL 8 versions return information_schema
+    text as bytes.
+    """
+    return value.decode(errors="replace") if isinstance(value, bytes) else value
 
 
 def quote_sql_identifier(name: str) -> str:

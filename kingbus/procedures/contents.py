@@ -7,16 +7,15 @@ from typing import Final
 
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.server import AdminServerConnection
-from kingbus.statements.statement import QualifiedTableName
-from kingbus.texts import quote_sql_identifier
+from kingbus.statements.statement import SYSTEM_SCHEMAS_SQL, QualifiedTableName
 
 _QUERY_SECONDS_MAX: Final = 120.0
 _LOCK_WAIT_TIMEOUT_SECONDS: Final = 1
 _ER_LOCK_WAIT_TIMEOUT: Final = 1205
 _LOCKED_TABLE_MARKER: Final = object()
 _USER_TABLES_QUERY: Final = (
-    "SELECT table_schema, table_name, engine FROM information_schema.tables WHERE table_schema NOT IN ('mysql', 'sys',"
-    " 'information_schema', 'performance_schema') AND table_type <> 'TEMPORARY'"
+    "SELECT table_schema, table_name, engine FROM information_schema.tables"  # noqa: S608
+    f" WHERE table_schema NOT IN {SYSTEM_SCHEMAS_SQL} AND table_type <> 'TEMPORARY'"
 )
 
 
@@ -68,9 +67,8 @@ def _read_first_row(server: AdminServerConnection, table: QualifiedTableName) ->
 
     Return None if the table is missing or unreadable, and `_LOCKED_TABLE_MARKER` if another session keeps it locked.
     """
-    name = f"{quote_sql_identifier(table.schema)}.{quote_sql_identifier(table.name)}"
     server.ask(f"SET SESSION lock_wait_timeout = {_LOCK_WAIT_TIMEOUT_SECONDS}")
     try:
-        return server.rows(f"SELECT * FROM {name} LIMIT 1", seconds=_QUERY_SECONDS_MAX)  # noqa: S608
+        return server.rows(f"SELECT * FROM {table.sql} LIMIT 1", seconds=_QUERY_SECONDS_MAX)  # noqa: S608
     except ServerRefusedError as error:
         return _LOCKED_TABLE_MARKER if error.code == _ER_LOCK_WAIT_TIMEOUT else None

@@ -1,14 +1,15 @@
 """Reads a table's current column definitions from a server's `information_schema`."""
 # ruff: noqa: S608 - the statements are made of constants
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
 from kingbus.mysql.versions import parse_server_version
 from kingbus.rows.errors import NotReproducibleInSqlError
+from kingbus.texts import decode_if_bytes
 
-QueryFunction = Callable[[str, tuple[str, ...]], Iterable[Sequence[Any]]]
+QueryFunction = Callable[[str, Sequence[Any]], Sequence[tuple[Any, ...]]]
 """A function that runs an SQL statement with `%s` placeholders and their arguments on a server, and returns the result
 rows.
 """
@@ -77,10 +78,7 @@ def fetch_column_definitions(ask: QueryFunction, schema: str, name: str, *, is_m
     """
 
     def rows(statement: str, *arguments: str) -> list[list[Any]]:
-        return [
-            [each.decode(errors="replace") if isinstance(each, bytes) else each for each in row]
-            for row in ask(statement, arguments)
-        ]
+        return [list(map(decode_if_bytes, row)) for row in ask(statement, arguments)]
 
     tables = rows(_TABLE_INFO_SQL, schema, name)
     if not tables:

@@ -44,6 +44,7 @@ from kingbus.servers.wire.driver import (
 )
 from kingbus.servers.wire.driver_errors import is_tls_too_old
 from kingbus.statements.statement import QualifiedTableName
+from kingbus.texts import decode_if_bytes
 
 RowByColumnName = dict[str, Any]
 
@@ -278,6 +279,12 @@ class BlockingDatabaseClient(ServerQueries):
         """
         rows = self.ask(self.get_sql_dialect().replica_status_statement, seconds=seconds)
         return [self._add_parallel_worker_error(ReplicaStatus.from_status_row(row), seconds) for row in rows]
+
+    def list_table_names(self, rows: str, *arguments: object) -> set[QualifiedTableName]:
+        """List the tables that these `rows` of `information_schema` are about, such as `tables WHERE ...`."""
+        # Any further column would make MariaDB and MySQL 5.7 open each table.
+        query = f"SELECT table_schema, table_name FROM information_schema.{rows}"  # noqa: S608
+        return {QualifiedTableName(*map(decode_if_bytes, row)) for row in self.rows(query, arguments)}
 
     def read_executed_gtids(self) -> GtidSet:
         """Read all that the server has executed; on MariaDB, up to the last GTID of each writer."""

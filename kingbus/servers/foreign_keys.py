@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from typing import Final
 
+from kingbus.rows.definitions import QueryFunction
 from kingbus.statements.statement import QualifiedTableName
 
 FOREIGN_KEY_COLUMNS_QUERY: Final = (
@@ -50,6 +51,10 @@ class ForeignKey:
         rules = {"DELETE": self.on_delete_rule, "UPDATE": self.on_update_rule}
         acts = "".join(f" ON {kind} {rule}" for kind, rule in rules.items() if rule)
         return f"foreign key {self.name} from {self.child_table} to {self.parent_table}{acts}"
+
+
+def read_foreign_keys(ask: QueryFunction) -> list[ForeignKey]:
+    return parse_foreign_keys(ask(FOREIGN_KEY_COLUMNS_QUERY, ()), ask(FOREIGN_KEY_RULES_QUERY, ()))
 
 
 def parse_foreign_keys(keys: Iterable[Iterable[object]], rules: Iterable[Iterable[object]]) -> list[ForeignKey]:

@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 
 from kingbus.errors import KingbusError
 from kingbus.servers.dialect import ReplicationSqlDialect, quoted
-from kingbus.statements.statement import QualifiedTableName
+from kingbus.statements.statement import SYSTEM_SCHEMAS, QualifiedTableName
 from kingbus.texts import quote_sql_identifier
 
 ALL_PRIVILEGES: Final = "ALL PRIVILEGES"
@@ -35,7 +35,6 @@ _PARTIALLY_REVOCABLE_PRIVILEGES: Final = frozenset(
 """The privileges that MySQL's partial revokes can withdraw for one schema despite a grant on `*.*`.
 Only privileges that kingbus needs are listed.
 """
-_SYSTEM_SCHEMAS: Final = frozenset(("mysql", "information_schema", "performance_schema", "sys"))
 _MYSQL_PRIVILEGES_IN_SUPER: Final = frozenset(
     (
         "SYSTEM_VARIABLES_ADMIN",
@@ -197,7 +196,7 @@ class Grants:
         # When checking a privilege on `*.*`, ignore partial revokes on system schemas such as `mysql`, because cloud
         # providers apply those to every account.
         else:
-            schemas = {on.schema for on in revoked} - _SYSTEM_SCHEMAS
+            schemas = {on.schema for on in revoked} - set(SYSTEM_SCHEMAS)
             is_revoked = privilege in _PARTIALLY_REVOCABLE_PRIVILEGES and bool(schemas)
         return any(_grant_level_covers(on, level) if on.schema else not is_revoked for on in granted)
 

@@ -25,7 +25,10 @@ from kingbus.statements.reader import (
     UnfilterableStatementError,
     iter_possible_sql_dialects,
 )
+from kingbus.texts import quote_sql_identifier
 
+SYSTEM_SCHEMAS: Final = ("mysql", "sys", "information_schema", "performance_schema")
+SYSTEM_SCHEMAS_SQL: Final = str(SYSTEM_SCHEMAS)
 CHANGE_KIND_DDL: Final = "ddl"
 INSERT: Final = "insert"
 CHANGE_KIND_UPDATE: Final = "update"
@@ -52,6 +55,11 @@ class QualifiedTableName:
 
     def __str__(self) -> str:
         return f"{self.schema}.{self.name}"
+
+    @property
+    def sql(self) -> str:
+        """The name, quoted for SQL."""
+        return f"{quote_sql_identifier(self.schema)}.{quote_sql_identifier(self.name)}"
 
     def may_be_same_table(self, other: QualifiedTableName) -> bool:
         """Return whether this name and `other` can refer to the same table. Case is ignored, and the table name `*`

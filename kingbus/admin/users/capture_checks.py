@@ -29,7 +29,8 @@ from kingbus.servers.foreign_keys import (
 )
 from kingbus.servers.statement_link import PassThroughConnection
 from kingbus.servers.wire.driver import ClientSessionOptions
-from kingbus.texts import format_shell_arguments, quote_sql_identifier
+from kingbus.statements.statement import QualifiedTableName
+from kingbus.texts import format_shell_arguments
 
 SOURCE_QUERY_SECONDS_MAX: Final = 10.0
 BINLOG_TABLE_SEARCH_SECONDS_MAX: Final = 4.0
@@ -136,16 +137,12 @@ async def _is_plain_key(link: PassThroughConnection, key: ForeignKey) -> bool:
     if key.on_delete_rule != HIDDEN_FOREIGN_KEY_RULE:
         return False
     try:
-        found = await link.ask(f"SHOW CREATE TABLE {_quote_table(key.child_table.schema, key.child_table.name)}")
+        found = await link.ask(f"SHOW CREATE TABLE {key.child_table.sql}")
     except MySQLError:
         return False
     text = str(found.rows[0][1]) if found else ""
     line = re.search(rf'(?m)^  CONSTRAINT [`"]?{re.escape(key.name)}[`"]? FOREIGN KEY .*', text)
     return line is not None and not re.search("ON (DELETE|UPDATE) (CASCADE|SET)", line[0])
-
-
-def _quote_table(db: str, table: str) -> str:
-    return f"{quote_sql_identifier(db)}.{quote_sql_identifier(table)}"
 
 
 def _database_filter_sql(column: str, databases: Collection[WildcardNamePattern]) -> str:
@@ -173,9 +170,11 @@ async def _can_read_all_tables(link: PassThroughConnection, patterns: TablePatte
     databases, gets "no such table" instead of "access denied".
     """
     for pattern in patterns.including_patterns:
-        name = _quote_table(pattern.db.exact_name or _NONEXISTENT_NAME, pattern.table.exact_name or _NONEXISTENT_NAME)
+        table = QualifiedTableName(
+            pattern.db.exact_name or _NONEXISTENT_NAME, pattern.table.exact_name or _NONEXISTENT_NAME
+        )
         try:
-            await link.ask(f"SELECT * FROM {name} LIMIT 0")  # noqa: S608
+            await link.ask(f"SELECT * FROM {table.sql} LIMIT 0")  # noqa: S608
         except MySQLError as error:
             if error.code not in _NO_SUCH_NAME_CODES:
                 return False

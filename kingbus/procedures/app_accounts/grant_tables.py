@@ -13,8 +13,13 @@ from kingbus.procedures.app_accounts.model import (
     Privilege,
     ServerAccounts,
 )
-from kingbus.procedures.verify.accounts import MARIADB_ACCESS_BITS, read_grant_table, read_privilege_columns
-from kingbus.procedures.verify.catalog import Catalog, Row
+from kingbus.procedures.verify.accounts import (
+    list_local_grants,
+    read_access_bits,
+    read_grant_table,
+    read_privilege_columns,
+)
+from kingbus.procedures.verify.catalog import Attributes, Catalog, Row
 
 _SQL_NAMES: Final = {
     "GRANT": "GRANT OPTION",
@@ -45,7 +50,7 @@ def read_server_accounts(catalog: Catalog) -> ServerAccounts:
         find(row).privileges.add(privilege)
     if is_mariadb:
         for row in read_grant_table(catalog, "global_priv"):
-            _add_mariadb_details(find(row), json.loads(row["priv"]), is_mixed=catalog.is_mixed)
+            _add_mariadb_details(catalog, find(row), json.loads(row["priv"]))
         for row in read_grant_table(catalog, "roles_mapping"):
             find(row).roles[Name(row["role"])] = row["admin_option"] == "Y"
     else:
@@ -74,8 +79,8 @@ def _spell(privilege: str) -> str:
     return _SQL_NAMES.get(privilege.upper(), privilege.upper())
 
 
-def _list_held(row: Row) -> list[str]:
-    return [_spell(name) for name, is_held in read_privilege_columns(row).items() if is_held]
+def _list_held(privileges: Attributes) -> list[str]:
+    return [_spell(name) for name, is_held in privileges.items() if is_held]
 
 
 def _parse_account(catalog: Catalog, row: Row) -> Account:
@@ -86,7 +91,7 @@ def _parse_account(catalog: Catalog, row: Row) -> Account:
         methods=tuple(Method(row["plugin"] or NATIVE_PLUGIN, each) for each in secrets),
         is_locked=row.get("account_locked") == "Y",
         is_expired=row.get("password_expired") == "Y",
-        privileges={Privilege(EVERYTHING, name) for name in _list_held(row)},
+        privileges={Privilege(EVERYTHING, name) for name in _list_held(read_privilege_columns(row))},
         revoked={
             Privilege(f"{catalog.name(each['Database'])}.*", _spell(name))
             for each in attributes.get("Restrictions", ())
@@ -96,43 +101,36 @@ def _parse_account(catalog: Catalog, row: Row) -> Account:
     )
 
 
-def _add_mariadb_details(account: Account, stored: Row, *, is_mixed: bool) -> None:
+def _add_mariadb_details(catalog: Catalog, account: Account, stored: Row) -> None:
     account.is_locked = bool(stored.get("account_locked"))
     # An empty alternative stands for the main method.
     methods = (each or stored for each in stored.get("auth_or") or [stored])
     account.methods = tuple(
         Method(e.get("plugin") or NATIVE_PLUGIN, e.get("authentication_string", "")) for e in methods
     )
-    # Which of these bits SUPER includes depends on the release that has stored them.
-    if not (is_mixed and Privilege(EVERYTHING, "SUPER") in account.privileges):
-        access = stored.get("access", 0)
-        account.privileges |= {Privilege(EVERYTHING, it) for it, at in MARIADB_ACCESS_BITS.items() if access >> at & 1}
+    bits = read_access_bits(catalog, stored, has_super=Privilege(EVERYTHING, "SUPER") in account.privileges)
+    account.privileges |= {Privilege(EVERYTHING, name) for name in _list_held(bits)}
 
 
 def _list_privileges(catalog: Catalog) -> Iterator[tuple[Row, Privilege]]:
     """Yield the privileges below the global level, each with the row that names its account."""
-    for row in read_grant_table(catalog, "db"):
-        yield from ((row, Privilege(f"{catalog.name(row['db'])}.*", name)) for name in _list_held(row))
-    for row in _read_table_grants(catalog):
-        target, column = catalog.name(row["db"], row["table_name"]), row.get("column_name", "").lower()
-        for name in filter(None, row["column_priv" if column else "table_priv"].split(",")):
-            yield row, Privilege(target, _spell(name), column)
-    for row in read_grant_table(catalog, "procs_priv"):
-        target = f"{row['routine_type']} {catalog.name(row['db'], row['routine_name'].lower())}"
-        yield from ((row, Privilege(target, _spell(name))) for name in row["proc_priv"].split(",") if name)
+    grants = list(list_local_grants(catalog))
+    dropped = _find_dropped_tables(catalog, [row for row, _, _ in grants if "table_name" in row])
+    for row, target, held in grants:
+        if target not in dropped:
+            yield from ((row, Privilege(target, name, row.get("column_name", "").lower())) for name in _list_held(held))
     for row in read_grant_table(catalog, "proxies_priv"):
         if row["proxied_user"]:
             yield row, Privilege(str(_name(catalog, row, "proxied_")), "PROXY")
 
 
-def _read_table_grants(catalog: Catalog) -> list[Row]:
-    """Read the grants on tables and columns, without those of dropped tables, which no GRANT could copy."""
-    rows = read_grant_table(catalog, "tables_priv") + read_grant_table(catalog, "columns_priv")
+def _find_dropped_tables(catalog: Catalog, rows: list[Row]) -> set[str]:
+    """Find the tables of these grants that were dropped. No GRANT could copy those."""
     if not (rows and catalog.server.read_current_user_grants().has_privilege("SELECT")):
-        return rows
+        return set()
     present = {
         catalog.name(schema, table)
         for schema in {row["db"] for row in rows}
         for (table,) in catalog.server.rows(_GRANTED_TABLES_SQL, (schema,))
     }
-    return [row for row in rows if catalog.name(row["db"], row["table_name"]) in present]
+    return {catalog.name(row["db"], row["table_name"]) for row in rows} - present

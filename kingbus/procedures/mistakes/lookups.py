@@ -13,7 +13,7 @@ from kingbus.procedures.mistakes.comparison import (
     value_fingerprint_sql,
     value_matches_backup_sql,
 )
-from kingbus.procedures.mistakes.table_structures import TableStructure, quote_qualified_name, quote_table_name
+from kingbus.procedures.mistakes.table_structures import TableStructure, quote_qualified_name
 from kingbus.rows.comparisons import ExactlyComparableColumn
 from kingbus.rows.exact_rows import UNLOGGED_COLUMN_LITERAL, SqlLiteralRowImage
 from kingbus.rows.sessions import NULL
@@ -108,7 +108,7 @@ class RestoredServerRowLookup:
             return
         columns = [f"c.{quote_qualified_name(name)}" for name in key.columns]
         for found in self._ask(
-            f"SELECT {', '.join(columns)} FROM {quote_table_name(key.child_table)} c"
+            f"SELECT {', '.join(columns)} FROM {key.child_table.sql} c"
             f" WHERE {_in_list_sql(columns, values)}"
             f" AND NOT {_row_exists_sql(key.parent_table, key.referenced_columns, columns)} LIMIT 1"
         ):
@@ -126,7 +126,7 @@ class RestoredServerRowLookup:
             )
         else:
             where = _in_list_sql([own], ([f"'{digest}'"] for digest in digests))
-        query = f"SELECT {own}, COUNT(*) FROM {quote_table_name(self._structure.table)} WHERE {where} GROUP BY 1"
+        query = f"SELECT {own}, COUNT(*) FROM {self._structure.table.sql} WHERE {where} GROUP BY 1"
         counts = Counter(dict(self._ask(query)))
         return [counts[digest] for digest in digests]
 
@@ -173,7 +173,7 @@ class RestoredServerRowLookup:
                 terms[at] = f"({terms[at]} OR {is_gone})"
         by_key = (f"{self._columns[at].quoted} = {former[at]}" for at in self._key if former[at])
         where = " AND ".join([*by_key, *terms.values()]) or "TRUE"
-        count = f"(SELECT COUNT(*) FROM {quote_table_name(structure.table)} WHERE {where})"
+        count = f"(SELECT COUNT(*) FROM {structure.table.sql} WHERE {where})"
         return " OR ".join([f"{count} >= {row.expected_count}", *excuses])
 
 
@@ -192,4 +192,4 @@ def _in_list_sql(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 def _row_exists_sql(table: QualifiedTableName, names: Sequence[str], values: Sequence[str]) -> str:
     terms = (f"p.{quote_qualified_name(name)} = {value}" for name, value in zip(names, values, strict=True))
-    return f"EXISTS (SELECT 1 FROM {quote_table_name(table)} p WHERE {' AND '.join(terms)})"
+    return f"EXISTS (SELECT 1 FROM {table.sql} p WHERE {' AND '.join(terms)})"

@@ -1,26 +1,19 @@
 """Reads a table's current definition from the server: engine, keys, triggers and foreign keys."""
 
 import re
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 from typing import Any
 
 from kingbus.procedures.mistakes.errors import UndoRefusedError
-from kingbus.rows.definitions import ColumnDefinition, fetch_column_definitions
-from kingbus.servers.foreign_keys import (
-    FOREIGN_KEY_COLUMNS_QUERY,
-    FOREIGN_KEY_RULES_QUERY,
-    ForeignKey,
-    parse_foreign_keys,
-)
+from kingbus.rows.definitions import ColumnDefinition, QueryFunction, fetch_column_definitions
+from kingbus.servers.foreign_keys import ForeignKey, read_foreign_keys
 from kingbus.servers.privileges import Grants
 from kingbus.statements.programs import find_tables_in_program_writes, may_program_body_change_rows
 from kingbus.statements.statement import CHANGE_KINDS, QualifiedTableName
 from kingbus.statements.summary import is_provider_table
 from kingbus.texts import quote_sql_identifier
-
-QueryFunction = Callable[[str, Sequence[Any]], Sequence[tuple[Any, ...]]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +102,7 @@ class SchemaReader:
         self._ask = ask
         self._is_mariadb = is_mariadb
         self.grants = grants
-        self.foreign_keys = parse_foreign_keys(ask(FOREIGN_KEY_COLUMNS_QUERY, ()), ask(FOREIGN_KEY_RULES_QUERY, ()))
+        self.foreign_keys = read_foreign_keys(ask)
 
     def read_undoable_table(self, table: QualifiedTableName) -> TableStructure | None:
         """Read a table's definition for `kingbus recover undo`. Raises UndoRefusedError if the table is missing,
@@ -225,7 +218,7 @@ class SchemaReader:
             return doubt
         for table in self._look_up(name):
             if not self.grants.has_privilege("TRIGGER", table):
-                return f"whose triggers this MySQL user cannot see without TRIGGER ON {quote_table_name(table)}"
+                return f"whose triggers this MySQL user cannot see without TRIGGER ON {table.sql}"
             for trigger in self.read_triggers(table):
                 if trigger.may_write_other_rows:
                     return f"a table whose trigger {trigger.name} may change other tables"
@@ -259,7 +252,7 @@ class SchemaReader:
         while ahead:
             at, fired = ahead.pop()
             if not self.grants.has_privilege("TRIGGER", at):
-                return f"this user cannot see the triggers of {at} without TRIGGER ON {quote_table_name(at)}"
+                return f"this user cannot see the triggers of {at} without TRIGGER ON {at.sql}"
             for trigger in self.read_triggers(at):
                 if trigger.kind not in fired or not trigger.may_write_other_rows:
                     continue

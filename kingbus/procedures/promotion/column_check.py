@@ -13,12 +13,12 @@ from kingbus.background import run_in_daemon_thread
 from kingbus.procedures.promotion.columns import TableColumns, describe_difference, has_caught_up
 from kingbus.procedures.promotion.observations import PromotionObservations, PromotionStepKind
 from kingbus.procedures.shared.observations import PromotionError
-from kingbus.procedures.verify.definitions import SYSTEM_SCHEMAS_SQL, Column, decode_if_bytes
+from kingbus.procedures.verify.definitions import Column
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.server import AdminServerConnection, OperatorAccount
-from kingbus.statements.statement import QualifiedTableName
-from kingbus.texts import escape_and_truncate, quote_shell_word
+from kingbus.statements.statement import SYSTEM_SCHEMAS_SQL, QualifiedTableName
+from kingbus.texts import decode_if_bytes, escape_and_truncate, quote_shell_word
 
 READ_SECONDS_MAX: Final = 5.0
 _POLL_SECONDS: Final = 0.5
@@ -31,8 +31,7 @@ _CATCH_UP_STEPS: Final = frozenset(
 )
 _FIELDS: Final = ("COLUMN_NAME", "DATA_TYPE", "COLUMN_TYPE", "IS_NULLABLE", "COLLATION_NAME", "EXTRA")
 _WHERE_SQL: Final = "WHERE table_schema = %s AND table_name IN %s"
-# Any further column would make MariaDB and MySQL 5.7 open each table.
-_TABLES_SQL: Final = "SELECT table_schema, table_name FROM information_schema.tables"
+_USER_TABLES_SQL: Final = f"tables WHERE CAST(table_schema AS BINARY) NOT IN {SYSTEM_SCHEMAS_SQL}"
 _COLUMNS_SQL: Final = (
     f"SELECT table_schema, table_name, ordinal_position, {', '.join(_FIELDS)}"  # noqa: S608
     f" FROM information_schema.columns {_WHERE_SQL}"
@@ -59,7 +58,7 @@ def read_differing_tables(
         closing(account.create_server_connection(new_address, seconds=seconds)) as new,
     ):
         try:
-            tables = tables or _list_tables(old, f"WHERE CAST(table_schema AS BINARY) NOT IN {SYSTEM_SCHEMAS_SQL}")
+            tables = tables or old.list_table_names(_USER_TABLES_SQL)
             for schema, group in groupby(sorted(tables, key=lambda it: (it.schema, it.name)), lambda it: it.schema):
                 for names in batched((each.name for each in group), _TABLES_PER_QUERY, strict=False):
                     if time.monotonic() > deadline:
@@ -68,16 +67,12 @@ def read_differing_tables(
                     after, before = _read_columns(new, schema, names), _read_columns(old, schema, names)
                     other = {it for it in before.keys() & after.keys() if describe_difference(before[it], after[it])}
                     if other:
-                        other -= _list_tables(old, f"{_WHERE_SQL} AND table_type = 'VIEW'", schema, names)
+                        other -= old.list_table_names(f"tables {_WHERE_SQL} AND table_type = 'VIEW'", schema, names)
                     for table in other:
                         found.old[table], found.new[table] = before[table], after[table]
         except ServerError as error:
             return Reading(found.old, found.new, str(error))
     return found
-
-
-def _list_tables(server: AdminServerConnection, where: str, *arguments: object) -> set[QualifiedTableName]:
-    return {QualifiedTableName(*map(decode_if_bytes, row)) for row in server.rows(f"{_TABLES_SQL} {where}", arguments)}
 
 
 def _read_columns(server: AdminServerConnection, schema: str, names: Sequence[str]) -> TableColumns:

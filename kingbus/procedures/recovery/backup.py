@@ -26,14 +26,13 @@ from kingbus.errors import KingbusError
 from kingbus.existence import folder_exists, path_exists, regular_file_exists
 from kingbus.mysql.versions import parse_server_version
 from kingbus.procedures.recovery.dump_contents import (
-    SYSTEM_SCHEMAS,
     DumpRowCounter,
     dump_should_have_end_marker,
     looks_like_sql_dump,
     why_dump_seems_truncated,
 )
 from kingbus.recovery.plan import format_gtid_set
-from kingbus.statements.statement import QualifiedTableName
+from kingbus.statements.statement import SYSTEM_SCHEMAS, QualifiedTableName
 from kingbus.texts import escape_and_truncate
 
 BACKUP_METADATA_FILE_NAMES: Final = (

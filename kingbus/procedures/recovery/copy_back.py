@@ -13,7 +13,6 @@ from kingbus.inputs.addresses import Address
 from kingbus.inputs.table_patterns import TablePatterns, exact_table_pattern
 from kingbus.procedures.mistakes.finding import search_binlog
 from kingbus.procedures.mistakes.history import StoredBinlogApiClient, format_table_search_parameter
-from kingbus.procedures.mistakes.table_structures import quote_table_name
 from kingbus.procedures.recovery.evidence import format_first_names
 from kingbus.procedures.recovery.selection import format_only_option, is_table_selected
 from kingbus.procedures.recovery.target import RestoredServer
@@ -63,7 +62,7 @@ def _plan_rename_table_pairs(
 def _rename_tables_sql(steps: Sequence[tuple[QualifiedTableName, QualifiedTableName]], schemas: Collection[str]) -> str:
     absent = sorted({new.schema for _, new in steps}.difference(schemas))
     creates = "".join(f"CREATE DATABASE IF NOT EXISTS {quote_sql_identifier(name)}; " for name in absent)
-    pairs = ", ".join(f"{quote_table_name(old)} TO {quote_table_name(new)}" for old, new in steps)
+    pairs = ", ".join(f"{old.sql} TO {new.sql}" for old, new in steps)
     return f"SET sql_log_bin=0; {creates}RENAME TABLE {pairs}"
 
 

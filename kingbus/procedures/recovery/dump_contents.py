@@ -7,14 +7,13 @@ import re
 from collections import Counter
 from typing import Final
 
-from kingbus.statements.statement import QualifiedTableName
+from kingbus.statements.statement import SYSTEM_SCHEMAS, QualifiedTableName
 
 DUMP_LINE_BYTES_MAX: Final = 64 << 20
 """The longest line of an SQL dump that is parsed when counting rows. If a table's INSERT line is longer, its row count
 is treated as unknown.
 """
 COUNTED_TABLES_MAX: Final = 1_000_000
-SYSTEM_SCHEMAS: Final = ("mysql", "information_schema", "performance_schema", "sys")
 
 _DUMP_HEADER_CHARS_MAX: Final = 4096
 _DUMP_HEADER_PATTERN: Final = re.compile(r"(?m)^-- (?:MySQL|MariaDB) dump ")

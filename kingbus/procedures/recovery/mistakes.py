@@ -19,7 +19,7 @@ from kingbus.procedures.mistakes.migrations import read_ddl_timeline
 from kingbus.procedures.mistakes.row_files import list_rows_needing_backfill, write_rows_to_json_file
 from kingbus.procedures.mistakes.selection import TransactionSelection
 from kingbus.procedures.mistakes.summary import SelectionSummary
-from kingbus.procedures.mistakes.table_structures import TableStructure, quote_table_name
+from kingbus.procedures.mistakes.table_structures import TableStructure
 from kingbus.procedures.recovery.evidence import format_first_names
 from kingbus.procedures.recovery.migrations import MigrationFindings
 from kingbus.procedures.recovery.samples import SAMPLED_TRANSACTIONS_MAX
@@ -211,7 +211,7 @@ class RecoveredRowsCheck:
                     )
                     return
         if self._has_backup and touched.is_keyless_with_only_deletes(structure.table) and not self._precedes(first):
-            count = f"SELECT COUNT(*) FROM {quote_table_name(structure.table)}"  # noqa: S608
+            count = f"SELECT COUNT(*) FROM {structure.table.sql}"  # noqa: S608
             yield (
                 f"{escape_and_truncate(str(structure.table))} has no key, so its rows do not show whether the backup "
                 "already lacked some of the identical rows that the unwanted transactions deleted. Check the result of "

@@ -13,11 +13,16 @@ from kingbus.binlog.event_types import FILE_EVENT_TYPES, GTID_EVENT_TYPES, HEART
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EVENT_TYPE_OFFSET, is_marked_ignorable
 from kingbus.crc import crc32
-from kingbus.procedures.recovery.dump_contents import SYSTEM_SCHEMAS
 from kingbus.rows.row_counts import TableRowCounter
 from kingbus.servers.client import BlockingDatabaseClient
 from kingbus.servers.errors import ServerError
-from kingbus.statements.statement import QUERY_EVENT_TYPES, ParsedBinlogStatement, QualifiedTableName, parse_query_event
+from kingbus.statements.statement import (
+    QUERY_EVENT_TYPES,
+    SYSTEM_SCHEMAS,
+    ParsedBinlogStatement,
+    QualifiedTableName,
+    parse_query_event,
+)
 
 _NON_TRANSACTION_EVENT_TYPES: Final = HEARTBEAT_TYPES | FILE_EVENT_TYPES
 

@@ -30,11 +30,7 @@ from kingbus.procedures.recovery.planning import (
 from kingbus.procedures.recovery.scope import RecoveryTableFilter
 from kingbus.procedures.recovery.steps import NextRecoveryStep, RecoveryReplicationStage
 from kingbus.procedures.recovery.target import RestoredServer
-from kingbus.procedures.recovery.target_status import (
-    RestoredServerConnectionError,
-    RestoredServerError,
-    RestoredServerStatus,
-)
+from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
 from kingbus.procedures.recovery.verification import RecoveryVerifier
 from kingbus.procedures.shared.listener_tls import is_tls_offered
 from kingbus.recovery.left_out import (
@@ -45,6 +41,7 @@ from kingbus.recovery.left_out import (
 )
 from kingbus.recovery.plan import find_missing_gtids, format_gtid_set
 from kingbus.search.question import transactions
+from kingbus.servers.errors import ServerConnectionLostError
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.statements.statement import QualifiedTableName
 from kingbus.texts import escape_and_truncate
@@ -420,7 +417,7 @@ class PointInTimeRecovery:
                         f"of its replication: {replication.receive_error}"
                     )
                 self._perform_replication_step(step, stage, nodes.current_address, executed, replication)
-            except RestoredServerConnectionError as error:
+            except ServerConnectionLostError as error:
                 self._target.wait_until_reconnected(self._report, error)
             time.sleep(PROGRESS_POLL_SECONDS)
 

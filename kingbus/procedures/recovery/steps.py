@@ -15,7 +15,6 @@ from kingbus.api_types import PlannedFileData
 from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.inputs.addresses import Address
-from kingbus.procedures.mistakes.table_structures import quote_table_name
 from kingbus.procedures.recovery.selection import raise_on_filter_or_missing_table
 from kingbus.procedures.recovery.target_status import RestoredServerError
 from kingbus.recovery.plan import find_missing_gtids, format_gtid_set, gtid_set_flavor
@@ -100,7 +99,7 @@ def _require_replication_can_continue(
     error = replication.apply_error
     for table in stage.memory_tables if error.number == _ROW_NOT_FOUND_ERROR_CODE else ():
         if f" on table {table};" in error.text:
-            alter = f"ALTER TABLE {quote_table_name(table)} ENGINE"
+            alter = f"ALTER TABLE {table.sql} ENGINE"
             install = "INSTALL PLUGIN IF NOT EXISTS blackhole SONAME 'ha_blackhole'; "
             install *= gtid_set_flavor(stage.end) == MARIADB
             raise RestoredServerError(

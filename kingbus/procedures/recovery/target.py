@@ -12,35 +12,35 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MYSQL, MariadbGtidPosition
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.mistakes.errors import UndoRefusedError
-from kingbus.procedures.mistakes.table_structures import SchemaReader, TableStructure, quote_table_name
+from kingbus.procedures.mistakes.table_structures import SchemaReader, TableStructure
 from kingbus.procedures.recovery import rights
-from kingbus.procedures.recovery.dump_contents import SYSTEM_SCHEMAS
 from kingbus.procedures.recovery.own_log import (
     changed_no_application_data,
     gtids_only_emptied_memory_tables,
     was_gtid_applied_not_skipped,
 )
-from kingbus.procedures.recovery.target_status import (
-    RestoredServerConnectionError,
-    RestoredServerError,
-    RestoredServerStatus,
-)
+from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
 from kingbus.rows.errors import NotReproducibleInSqlError
 from kingbus.rows.sessions import SESSION_SETUP_STATEMENTS, SET_NON_STRICT_MODE_SQL
 from kingbus.security.secrets import Secret
+from kingbus.servers import sighting
 from kingbus.servers.client import BlockingDatabaseClient, RowByColumnName
-from kingbus.servers.dialect import ReplicationSqlDialect, quoted
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.errors import ServerConnectionLostError, ServerRefusedError
-from kingbus.servers.foreign_keys import (
-    FOREIGN_KEY_COLUMNS_QUERY,
-    FOREIGN_KEY_RULES_QUERY,
-    ForeignKey,
-    parse_foreign_keys,
-)
+from kingbus.servers.foreign_keys import ForeignKey, read_foreign_keys
 from kingbus.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
 from kingbus.servers.privileges import PrivilegeRequirements
+from kingbus.servers.read_facts import format_gtid_columns, parse_gtid_columns
+from kingbus.servers.reader import LOG_REPLICA_UPDATES_NAMES
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, QualifiedTableName
+from kingbus.statements.statement import (
+    CHANGE_KIND_DELETE,
+    CHANGE_KIND_UPDATE,
+    SYSTEM_SCHEMAS,
+    SYSTEM_SCHEMAS_SQL,
+    QualifiedTableName,
+)
+from kingbus.texts import decode_if_bytes
 
 LOGIN_SECONDS_MAX: Final = 30.0
 STATEMENT_SECONDS_MAX: Final = 600.0
@@ -63,17 +63,13 @@ RECONNECT_SECONDS_MAX: Final = 600.0
 after a restart may take minutes.
 """
 
-_NON_FILTER_REPLICATE_VARIABLES: Final = frozenset(
-    ("replicate_annotate_row_events", "replicate_events_marked_for_skip")
-)
 _CHILD_MODIFYING_FOREIGN_KEY_ACTIONS: Final = frozenset(("CASCADE", "SET NULL"))
-_STOP_ON_ERROR_SETTING_VALUES: Final = frozenset(("", "OFF", "STRICT"))
-"""The values of `replica_skip_errors` and `replica_exec_mode` with which a replica stops at every replication error,
-instead of ignoring some errors.
-"""
-_SYSTEM_SCHEMAS_SQL: Final = ", ".join(map(quoted, SYSTEM_SCHEMAS))
-
-_USER_TABLES_SQL: Final = f"tables WHERE table_schema NOT IN ({_SYSTEM_SCHEMAS_SQL})"
+_STATUS_VARIABLES: Final = (
+    *("server_id", "server_uuid", "gtid_mode", "super_read_only", "event_scheduler", "wsrep_on"),
+    *LOG_REPLICA_UPDATES_NAMES,
+    *sighting.ROW_LOSS_RISK_VARIABLES,
+)
+_USER_TABLES_SQL: Final = f"tables WHERE table_schema NOT IN {SYSTEM_SCHEMAS_SQL}"
 
 
 class RestoredServer:
@@ -126,7 +122,7 @@ class RestoredServer:
     def poll_replication_progress(self) -> tuple[ReplicaStatus | None, GtidSet]:
         """Read the server's replica status, and then its executed GTID set.
 
-        Raises RestoredServerConnectionError if the server does not answer within PROGRESS_QUERY_TIMEOUT_SECONDS.
+        Raises ServerConnectionLostError if the server does not answer within PROGRESS_QUERY_TIMEOUT_SECONDS.
         """
         self._read_seconds = PROGRESS_QUERY_TIMEOUT_SECONDS
         try:
@@ -156,20 +152,20 @@ class RestoredServer:
 
     def require_privileges(self, needs: PrivilegeRequirements) -> None:
         """Raise RestoredServerError if the MySQL user lacks any of the privileges `needs` on the restored server."""
-        _call_translating_server_errors(lambda: self._client.require_privileges(needs, error=RestoredServerError))
+        self._client.require_privileges(needs, error=RestoredServerError)
 
-    def wait_until_reconnected(self, report: Callable[[str], None], lost: RestoredServerConnectionError) -> None:
+    def wait_until_reconnected(self, report: Callable[[str], None], lost: ServerConnectionLostError) -> None:
         """Keep trying to reconnect to the restored server after the connection error `lost`, and tell the operator once
         if the first attempt fails.
 
-        Raises RestoredServerConnectionError after `RECONNECT_SECONDS_MAX` seconds.
+        Raises ServerConnectionLostError after `RECONNECT_SECONDS_MAX` seconds.
         """
         give_up_at = time.monotonic() + RECONNECT_SECONDS_MAX
         is_reported = False
         while True:
             try:
                 self.run_statement("SELECT 1")
-            except RestoredServerConnectionError:
+            except ServerConnectionLostError:
                 if time.monotonic() > give_up_at:
                     raise
                 if not is_reported:
@@ -180,14 +176,12 @@ class RestoredServer:
                 return
 
     def run_statement(self, statement: str) -> list[RowByColumnName]:
-        """Run a statement, and return its rows as dictionaries. Raises RestoredServerError and
-        RestoredServerConnectionError.
-        """
-        return _call_translating_server_errors(lambda: self._client.ask(statement, seconds=self._read_seconds))
+        """Run a statement, and return its rows as dictionaries. Raises ServerError."""
+        return self._client.ask(statement, seconds=self._read_seconds)
 
     def query_with_long_timeout(self, query: str) -> list[tuple[Any, ...]]:
         """Run a query with a timeout long enough for a table scan, and return its rows as tuples."""
-        return _call_translating_server_errors(lambda: self._client.rows(query, seconds=TABLE_SCAN_SECONDS_MAX))
+        return self._client.rows(query, seconds=TABLE_SCAN_SECONDS_MAX)
 
     def run_statements(self, statements: Iterable[str]) -> None:
         """Execute the statements in order, on one connection."""
@@ -207,86 +201,65 @@ class RestoredServer:
     def _reacquire_lock_after_reconnect(self) -> None:
         if self._is_claimed and self._take_recovery_lock_or_get_holder():
             self.close()
-            raise RestoredServerConnectionError(f"{self.address} has not closed the previous connection yet")
-
-    def _select_value(self, expression: str, unknown: str = "") -> str:
-        """Return the value of an SQL expression as text, or `unknown` if the server does not support it."""
-        try:
-            rows = self.run_statement(f"SELECT {expression} AS value")
-        except _StatementRefusedError as error:
-            if error.is_unsupported:
-                return unknown
-            raise
-        value = rows[0]["value"]
-        return "" if value is None else str(value)
+            raise ServerConnectionLostError(f"{self.address} has not closed the previous connection yet")
 
     def _query_if_supported(self, statement: str) -> list[dict[str, Any]]:
         """Run a statement and return its rows, or no rows if the server does not support the statement."""
         try:
             return self.run_statement(statement)
-        except _StatementRefusedError as error:
-            if error.is_unsupported:
+        except ServerRefusedError as error:
+            if error.is_unsupported_feature:
                 return []
             raise
-
-    def _is_variable_on(self, variable: str) -> bool:
-        return self._select_value(f"@@GLOBAL.{variable}", "0").upper() in {"1", "ON"}
 
     def status(self) -> RestoredServerStatus:
         """Read the restored server's version, GTID sets, replication setup and other settings that the safety checks
         before a recovery need.
         """
         self.require_privileges(rights.INSPECTION_PRIVILEGES)
-        version = self._select_value("VERSION()")
-        self.dialect = ReplicationSqlDialect.from_version_string(version)
-        flavor, is_mariadb = self.dialect.flavor, self.dialect.is_mariadb
-        applied, logged = self._read_mariadb_gtid_positions() if is_mariadb else ("", "")
+        version = str(self._query_row("VERSION()")[0])
+        dialect = self.dialect = ReplicationSqlDialect.from_version_string(version)
+        changed = dialect.parallel_workers_variable, dialect.net_timeout_variable
+        values = self._client.variables((*_STATUS_VARIABLES, *changed))
+        on = {name for name, value in values.items() if value == "ON"}
+        applied, logged = self._read_mariadb_gtid_positions() if dialect.is_mariadb else ("", "")
         return RestoredServerStatus(
-            flavor=flavor,
+            flavor=dialect.flavor,
             version=version,
-            server_id=int(self._select_value("@@GLOBAL.server_id", "0") or 0),
-            server_uuid=self._select_value("@@GLOBAL.server_uuid").lower(),
-            has_gtids=is_mariadb or self._select_value("@@GLOBAL.gtid_mode", "OFF").upper() == "ON",
-            has_binlog=self._is_variable_on("log_bin"),
-            super_read_only=self._is_variable_on("super_read_only"),
+            server_id=int(values["server_id"]),
+            server_uuid=values.get("server_uuid", "").lower(),
+            has_gtids=dialect.is_mariadb or "gtid_mode" in on,
+            has_binlog="log_bin" in on,
+            super_read_only="super_read_only" in on,
             executed=self.read_executed_gtids(),
             purged=self._purged_gtids(),
             slave_position=GtidSet.parse(applied),
             binlog_position=GtidSet.parse(logged),
-            has_whole_binlog=self._has_whole_binlog(),
+            has_whole_binlog=not on.isdisjoint(LOG_REPLICA_UPDATES_NAMES) and self._has_first_binlog(),
             user_table_count=self._count_rows_from(f"information_schema.{_USER_TABLES_SQL}"),
             readers=[
                 f"{row['User']}@{row['Host']}"
                 for row in self.run_statement("SHOW PROCESSLIST")
                 if str(row["Command"]).startswith("Binlog Dump")
             ],
-            group=self._detect_cluster_type(),
-            events=self._is_variable_on("event_scheduler")
+            group=self._detect_cluster_type(has_wsrep="wsrep_on" in on),
+            events="event_scheduler" in on
             and self._count_rows_from("information_schema.events WHERE status = 'ENABLED'"),
-            settings={
-                name: int(self._select_value(f"@@GLOBAL.{name}", "0"))
-                for name in (self.dialect.parallel_workers_variable, self.dialect.net_timeout_variable)
-            },
-            filters=self._list_replication_filters(),
-            passes_over=self._error_skipping_settings(),
+            settings={name: int(values.get(name, 0)) for name in changed},
+            filters=sighting.list_replication_filters(values) if dialect.is_mariadb else self._list_mysql_filters(),
+            passes_over=sighting.list_applier_skip_settings(values),
             replication=self.read_replica_status(),
             memory_tables=self._list_tables_by_engine("'MEMORY'"),
             tables_clone_leaves_empty=self._list_tables_by_engine("'MyISAM', 'CSV', 'ARCHIVE'"),
             was_copied_by_clone_plugin=self._was_copied_by_clone_plugin(),
         )
 
-    def _has_whole_binlog(self) -> bool:
-        if not any(map(self._is_variable_on, ("log_replica_updates", "log_slave_updates"))):
-            return False
-        try:
-            files = self.run_statement("SHOW BINARY LOGS")
+    def _has_first_binlog(self) -> bool:
         # The binary log may be off, and on MariaDB a recovery needs no privilege to list it.
-        except _StatementRefusedError:
-            return False
-        return bool(files) and _decode_if_bytes(files[0]["Log_name"]).endswith(".000001")
+        return next(iter(self._client.list_binlog_files()), "").endswith(".000001")
 
     def has_case_insensitive_table_names(self) -> bool:
-        return self._select_value("@@lower_case_table_names") != "0"
+        return bool(self._query_row("@@lower_case_table_names")[0])
 
     def list_user_tables(self) -> set[QualifiedTableName]:
         """List the restored server's user tables. Views, sequences and the tables of system schemas are excluded."""
@@ -299,22 +272,18 @@ class RestoredServer:
         return self._list_tables_except_types("'VIEW'")
 
     def _list_tables_except_types(self, without: str) -> set[QualifiedTableName]:
-        return self._query_table_names(f"{_USER_TABLES_SQL} AND table_type NOT IN ({without})")
+        return self._client.list_table_names(f"{_USER_TABLES_SQL} AND table_type NOT IN ({without})")
 
     def _list_tables_by_engine(self, engines: str, types: str = "<> 'VIEW'") -> list[QualifiedTableName]:
-        found = self._query_table_names(f"{_USER_TABLES_SQL} AND engine IN ({engines}) AND table_type {types}")
+        found = self._client.list_table_names(f"{_USER_TABLES_SQL} AND engine IN ({engines}) AND table_type {types}")
         return sorted(found, key=str)
 
     def list_system_versioned_tables(self) -> set[QualifiedTableName]:
         """List the system-versioned tables of a MariaDB server."""
-        return self._query_table_names("tables WHERE table_type = 'SYSTEM VERSIONED'")
+        return self._client.list_table_names("tables WHERE table_type = 'SYSTEM VERSIONED'")
 
     def list_tables_with_float_columns(self) -> set[QualifiedTableName]:
-        return self._query_table_names("columns WHERE data_type = 'float'")
-
-    def _query_table_names(self, rows: str) -> set[QualifiedTableName]:
-        query = f"SELECT table_schema AS s, table_name AS t FROM information_schema.{rows}"  # noqa: S608
-        return {QualifiedTableName(row["s"], row["t"]) for row in self.run_statement(query)}
+        return self._client.list_table_names("columns WHERE data_type = 'float'")
 
     def read_schema_collations(self) -> dict[str, str]:
         """Map each of the server's schemas to its default collation."""
@@ -337,7 +306,7 @@ class RestoredServer:
         This opens the tables. When a server first opens a MEMORY table, it logs a transaction that empties the table.
         """
         query = "SELECT 1 FROM {} LIMIT 1"
-        return [table for table in tables if not self.run_statement(query.format(quote_table_name(table)))]
+        return [table for table in tables if not self.run_statement(query.format(table.sql))]
 
     def read_table_structure(self, table: QualifiedTableName) -> TableStructure | None:
         """Read a table's columns, keys and triggers from the restored server, for comparing its rows with the binlog.
@@ -347,9 +316,8 @@ class RestoredServer:
         """
         if table.schema in SYSTEM_SCHEMAS:
             return None
-
-        def look() -> TableStructure | None:
-            client = self._client
+        client = self._client
+        try:
             if self._catalogue is None:
                 client.execute_statements((*SESSION_SETUP_STATEMENTS, SET_NON_STRICT_MODE_SQL))
                 is_mariadb = self.dialect.is_mariadb
@@ -359,9 +327,6 @@ class RestoredServer:
             if table in self.without_transactions:
                 return self._catalogue.read_table_structure(table)
             return self._catalogue.read_undoable_table(table)
-
-        try:
-            return _call_translating_server_errors(look)
         except UndoRefusedError, NotReproducibleInSqlError:
             return None
 
@@ -372,29 +337,26 @@ class RestoredServer:
         """Return a table's CREATE TABLE statement from SHOW CREATE TABLE. Call `read_table_structure` first, because
         that method sets the session's SQL mode and other settings that affect the output.
         """
-        return _decode_if_bytes(self.run_statement(f"SHOW CREATE TABLE {quote_table_name(table)}")[0]["Create Table"])
+        return str(decode_if_bytes(self.run_statement(f"SHOW CREATE TABLE {table.sql}")[0]["Create Table"]))
 
     def has_at_most_rows(self, table: QualifiedTableName, rows: int) -> bool:
         """Tell whether a table has at most `rows` rows, reading no more than `rows` + 1."""
-        first_rows = f"SELECT 1 FROM {quote_table_name(table)} LIMIT {rows + 1}"  # noqa: S608
+        first_rows = f"SELECT 1 FROM {table.sql} LIMIT {rows + 1}"  # noqa: S608
         return self._count_rows_from(f"({first_rows}) AS t") <= rows
 
     def count_rows(self, table: QualifiedTableName) -> int:
         """Count a table's rows, which takes as long as a scan of one of its indexes."""
-        query = f"SELECT COUNT(*) FROM {quote_table_name(table)}"  # noqa: S608
+        query = f"SELECT COUNT(*) FROM {table.sql}"  # noqa: S608
         return int(self.query_with_long_timeout(query)[0][0])
 
     def count_stored_programs(self, kind: str) -> int:
         """Count the server's `triggers`, `routines` or `views` outside the system schemas."""
         column = {"triggers": "trigger", "routines": "routine", "views": "table"}[kind]
-        return self._count_rows_from(f"information_schema.{kind} WHERE {column}_schema NOT IN ({_SYSTEM_SCHEMAS_SQL})")
+        return self._count_rows_from(f"information_schema.{kind} WHERE {column}_schema NOT IN {SYSTEM_SCHEMAS_SQL}")
 
     def list_foreign_keys(self) -> list[ForeignKey]:
         """List the foreign keys of all tables."""
-        return parse_foreign_keys(
-            map(dict.values, self.run_statement(FOREIGN_KEY_COLUMNS_QUERY)),
-            map(dict.values, self.run_statement(FOREIGN_KEY_RULES_QUERY)),
-        )
+        return read_foreign_keys(self._client.rows)
 
     def list_child_modifying_foreign_keys(self) -> list[tuple[str, QualifiedTableName, QualifiedTableName]]:
         """List the foreign key actions that overwrite values in child rows (ON UPDATE CASCADE, or SET NULL). Each item
@@ -412,29 +374,22 @@ class RestoredServer:
 
     def list_views_and_trigger_tables(self) -> set[QualifiedTableName]:
         """List the views and the tables with triggers, through which a statement can change other tables."""
-        return self._query_table_names(
+        return self._client.list_table_names(
             "views UNION SELECT event_object_schema, event_object_table FROM information_schema.triggers"
         )
 
     def list_prepared_xa_ids(self) -> list[str]:
         """List the IDs of the prepared XA transactions, in the form that XA COMMIT takes."""
         if self.dialect.is_mariadb:
-            return [_decode_if_bytes(row["data"]) for row in self._query_if_supported("XA RECOVER FORMAT='SQL'")]
+            return [decode_if_bytes(row["data"]) for row in self._query_if_supported("XA RECOVER FORMAT='SQL'")]
         found = []
         for row in self._query_if_supported("XA RECOVER CONVERT XID"):
-            digits, first = (_decode_if_bytes(row["data"]).removeprefix("0x"), 2 * int(row["gtrid_length"]))
+            digits, first = (decode_if_bytes(row["data"]).removeprefix("0x"), 2 * int(row["gtrid_length"]))
             found.append(f"X'{digits[:first]}',X'{digits[first:]}',{row['formatID']}")
         return found
 
-    def _list_replication_filters(self) -> list[str]:
+    def _list_mysql_filters(self) -> list[str]:
         """List the global replication filters. A channel's own filters appear in its replica status."""
-        if self.dialect.is_mariadb:
-            rows = self.run_statement("SHOW GLOBAL VARIABLES LIKE 'replicate\\_%'")
-            return [
-                f"{row['Variable_name']}={row['Value']}"
-                for row in rows
-                if row["Value"] and str(row["Variable_name"]) not in _NON_FILTER_REPLICATE_VARIABLES
-            ]
         return [
             f"{row['name']}={row['rule']}"
             for row in self._query_if_supported(
@@ -444,32 +399,19 @@ class RestoredServer:
             if row["rule"]
         ]
 
-    def _error_skipping_settings(self) -> list[str]:
-        """List the settings that make replication continue after an error, each as `name=value`."""
-        # The prefix is `replica` or `slave`, depending on the version.
-        word, _, _ = self.dialect.parallel_workers_variable.partition("_")
-        names = (f"{word}_skip_errors", f"{word}_exec_mode")
-        values = {name: self._select_value(f"@@GLOBAL.{name}") for name in names}
-        return [
-            f"{name}={value}" for name, value in values.items() if value.upper() not in _STOP_ON_ERROR_SETTING_VALUES
-        ]
-
     def _count_rows_from(self, rows: str) -> int:
-        return int(self._select_value(f"(SELECT COUNT(*) FROM {rows})", "0"))  # noqa: S608
+        found = self._query_if_supported(f"SELECT COUNT(*) AS n FROM {rows}")  # noqa: S608
+        return int(found[0]["n"]) if found else 0
 
-    def _detect_cluster_type(self) -> str:
+    def _detect_cluster_type(self, *, has_wsrep: bool) -> str:
         members = self._query_if_supported(
             "SELECT member_state AS state FROM performance_schema.replication_group_members"
             " WHERE member_state IN ('ONLINE', 'RECOVERING')"
         )
         if members:
             return "Group Replication"
-        status = {
-            str(row["Variable_name"]): str(row["Value"])
-            for row in self.run_statement("SHOW GLOBAL STATUS LIKE 'wsrep_cluster_size'")
-        }
-        size = status.get("wsrep_cluster_size", "0")
-        is_member = self._is_variable_on("wsrep_on") and size.isdigit() and int(size) > 0
+        size = self._client.show_global_values("STATUS LIKE 'wsrep_cluster_size'").get("wsrep_cluster_size", "0")
+        is_member = has_wsrep and size.isdigit() and int(size) > 0
         return "a Galera cluster" if is_member else ""
 
     def read_executed_gtids(self) -> GtidSet:
@@ -478,47 +420,29 @@ class RestoredServer:
 
         Both are needed because a copy of a MariaDB source has only gtid_binlog_pos.
         """
-        if not self.dialect.is_mariadb:
-            return GtidSet.parse(self._select_value("@@GLOBAL.gtid_executed"))
-        found = MariadbGtidPosition.parse(",".join(self._read_mariadb_gtid_positions()))
-        return GtidSet.parse(str(found))
+        row = self._query_row(format_gtid_columns(self.dialect))
+        return parse_gtid_columns(row, self.dialect)[0]
+
+    def _query_row(self, columns: str) -> tuple[Any, ...]:
+        return self._client.rows(f"SELECT {columns}", seconds=self._read_seconds)[0]
 
     def _read_mariadb_gtid_positions(self) -> tuple[str, str]:
         """Read MariaDB's gtid_slave_pos (applied as a replica) and gtid_binlog_pos (written to the binlog)."""
-        return self._select_value("@@GLOBAL.gtid_slave_pos"), self._select_value("@@GLOBAL.gtid_binlog_pos")
+        return self._query_row("@@GLOBAL.gtid_slave_pos, @@GLOBAL.gtid_binlog_pos")
 
     def _purged_gtids(self) -> GtidSet:
         """Read the executed GTIDs that are not in the server's binlog files: gtid_purged on MySQL, and on MariaDB the
         domains of gtid_slave_pos that gtid_binlog_pos lacks.
         """
         if not self.dialect.is_mariadb:
-            return GtidSet.parse(self._select_value("@@GLOBAL.gtid_purged"))
+            return GtidSet.parse(self._query_row("@@GLOBAL.gtid_purged")[0])
         applied, logged = (MariadbGtidPosition.parse(text).last for text in self._read_mariadb_gtid_positions())
         rest = {domain: end for domain, end in applied.items() if domain not in logged}
         return GtidSet.parse(str(MariadbGtidPosition(rest)))
 
     def read_replica_status(self) -> ReplicaStatus | None:
         """Read the server's replica status, or return None if it is not set up as a replica."""
-        channels = _call_translating_server_errors(lambda: self._client.replica_status(seconds=self._read_seconds))
+        channels = self._client.replica_status(seconds=self._read_seconds)
         # If the server has several replication channels, return a named channel. A recovery uses only the default
         # channel, so a named channel belongs to someone else and must make the recovery refuse this server.
         return min(channels, key=lambda channel: not channel.name, default=None)
-
-
-class _StatementRefusedError(RestoredServerError):
-    def __init__(self, error: ServerRefusedError) -> None:
-        super().__init__(str(error))
-        self.is_unsupported = error.is_unsupported_feature
-
-
-def _call_translating_server_errors[T](run: Callable[[], T]) -> T:
-    try:
-        return run()
-    except ServerConnectionLostError as error:
-        raise RestoredServerConnectionError(str(error)) from error
-    except ServerRefusedError as error:
-        raise _StatementRefusedError(error) from error
-
-
-def _decode_if_bytes(value: str | bytes) -> str:
-    return value.decode(errors="replace") if isinstance(value, bytes) else value

@@ -1,5 +1,5 @@
 """Defines the snapshot of a restored server's settings and GTID sets that `kingbus recover run` checks before it
-starts, and the errors that it raises about that server.
+starts, and the error that it raises about that server.
 """
 
 from collections.abc import Mapping, Sequence
@@ -12,13 +12,7 @@ from kingbus.statements.statement import QualifiedTableName
 
 
 class RestoredServerError(KingbusError):
-    """Raised when the server that was restored from a backup rejects an SQL statement, or fails a safety check of the
-    point-in-time recovery.
-    """
-
-
-class RestoredServerConnectionError(RestoredServerError):
-    """Raised when the connection to the server that is being recovered is lost or cannot be opened."""
+    """Raised when the server that was restored from a backup fails a safety check of the point-in-time recovery."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -29,6 +29,7 @@ from kingbus.procedures.recovery.target_status import RestoredServerError, Resto
 from kingbus.recovery.dependence import INDIRECT_STATEMENT_KIND
 from kingbus.recovery.plan import find_missing_gtids
 from kingbus.search.question import transactions
+from kingbus.servers.errors import ServerError
 from kingbus.statements.statement import ALL_TABLES, QualifiedTableName
 
 
@@ -255,11 +256,11 @@ class RecoveryVerifier:
                 self.warnings += warnings.foreign_key_cascade_warnings(children)
                 indirect = self._target.list_views_and_trigger_tables() if INDIRECT_STATEMENT_KIND in changes else set()
                 self.warnings += warnings.indirect_write_warnings(changes.get(INDIRECT_STATEMENT_KIND, ()), indirect)
-        except RestoredServerError as error:
+        except ServerError as error:
             self.warnings.append(f"the check for unlogged effects of foreign keys, triggers and views failed: {error}")
         try:
             self.warnings += warnings.prepared_xa_warnings(self._target.list_prepared_xa_ids())
-        except RestoredServerError as error:
+        except ServerError as error:
             self.warnings.append(f"the check for prepared XA transactions failed: {error}")
 
     def _verify_unwanted_changes_absent(self, plan: RecoveryPlanData, scope: RecoveryTableFilter | None) -> None:

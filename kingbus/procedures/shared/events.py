@@ -48,8 +48,7 @@ class EventDefinition:
         """Build the ALTER EVENT that sets the event's status, and keeps its definer."""
         user, _, host = self.definer.rpartition("@")
         definer = f"{quote_sql_identifier(user)}@{quote_sql_identifier(host)}" if host else quote_sql_identifier(user)
-        event = f"{quote_sql_identifier(self.name.schema)}.{quote_sql_identifier(self.name.name)}"
-        return f"ALTER DEFINER = {definer} EVENT {event} {status}"
+        return f"ALTER DEFINER = {definer} EVENT {self.name.sql} {status}"
 
 
 def read_scheduled_events(server: AdminServerConnection, state: DatabaseServerFacts) -> EventSchedulerState | None:

@@ -11,7 +11,7 @@ from kingbus.procedures.mistakes.data_migrations import (
     ACCEPT_INEXACT_OPTION,
     SuspectedMigration,
 )
-from kingbus.procedures.mistakes.table_structures import TableStructure, quote_table_name
+from kingbus.procedures.mistakes.table_structures import TableStructure
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.programs import find_tables_in_program_writes
 from kingbus.statements.statement import (
@@ -89,7 +89,7 @@ def find_trigger_hazards(
     """
     does = "lets triggers run, and keeps what they write to other rows"
     if kinds and not structure.are_triggers_visible:
-        grant = f"GRANT TRIGGER ON {quote_table_name(structure.table)}"
+        grant = f"GRANT TRIGGER ON {structure.table.sql}"
         text = f"this user cannot see whether {structure.table} has triggers, which takes {grant}"
         yield UndoHazard(text, RUN_TRIGGERS_OPTION, does)
     for trigger in structure.triggers:

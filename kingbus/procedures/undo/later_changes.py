@@ -23,7 +23,7 @@ from kingbus.procedures.mistakes.log.found import BinlogSearchResult
 from kingbus.procedures.mistakes.log.later_updates import DROPPED
 from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
-from kingbus.procedures.mistakes.table_structures import quote_qualified_name, quote_table_name
+from kingbus.procedures.mistakes.table_structures import quote_qualified_name
 from kingbus.procedures.undo.former_definitions import find_unconverted_columns
 from kingbus.procedures.undo.plans import UndoPlan
 from kingbus.procedures.undo.session import Session
@@ -108,7 +108,7 @@ class LaterChanges:
             return not found.reached_all_rows
         # A value that was computed from the wrong values is equal wherever those are equal, and is not the same in the
         # whole table.
-        table, column = quote_table_name(found.table), quote_qualified_name(found.columns[0])
+        table, column = found.table.sql, quote_qualified_name(found.columns[0])
         rows = islice(logged.iter_row_changes(lambda _: None), _SAMPLED_ROWS_MAX)
         keys = ",".join(f"({','.join(after[at] for at in logged.key)})" for _, after in rows)
         groups = self._session.query_rows(

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from kingbus.procedures.mistakes.errors import UndoRefusedError
-from kingbus.procedures.mistakes.table_structures import quote_qualified_name, quote_table_name
+from kingbus.procedures.mistakes.table_structures import quote_qualified_name
 from kingbus.procedures.undo.hazards import find_on_update_cascade_keys
 from kingbus.procedures.undo.reports import format_row_count
 from kingbus.procedures.undo.session import Session
@@ -104,7 +104,7 @@ class DryRunConstraintChecker:
         name = f"#kingbus_e{list(self._works).index(table)}"
         copy = quote_qualified_name(table.schema, name)
         try:
-            session.run(f"CREATE TEMPORARY TABLE {copy} LIKE {quote_table_name(table)}")
+            session.run(f"CREATE TEMPORARY TABLE {copy} LIKE {table.sql}")
         # Report the constraints as unchecked if the server cannot create the temporary copy, as for a table with
         # partitions or a FULLTEXT index.
         except ServerRefusedError:
@@ -124,7 +124,7 @@ class DryRunConstraintChecker:
         # MySQL gives the CHECK constraints of the temporary copy new names, so put the real table's constraint names
         # into the error message.
         if error.code == _CHECK_VIOLATED_ERROR_CODE:
-            names = self._read_check_constraints(quote_table_name(table))
+            names = self._read_check_constraints(table.sql)
             for condition, given in self._read_check_constraints(copy).items():
                 reason = reason.replace(f"'{given}'", f"'{names.get(condition, given)}'")
         reason = reason.replace(name, table.name)
@@ -234,7 +234,7 @@ class DryRunConstraintChecker:
         self, table: QualifiedTableName, names: Sequence[str], values: Sequence[str], *, is_parent: bool
     ) -> str:
         """Build an SQL expression that counts the rows that would have these values after the undo."""
-        now = f"(SELECT COUNT(*) FROM {quote_table_name(table)} r WHERE {columns_equal_values_sql('r', names, values)})"
+        now = f"(SELECT COUNT(*) FROM {table.sql} r WHERE {columns_equal_values_sql('r', names, values)})"
         if (work := self._works.get(table)) is None:
             return now
         places = [work.logged.places[name] for name in names]

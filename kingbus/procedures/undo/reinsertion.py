@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
-from kingbus.procedures.mistakes.table_structures import TableStructure, quote_qualified_name, quote_table_name
+from kingbus.procedures.mistakes.table_structures import TableStructure, quote_qualified_name
 from kingbus.procedures.undo.reports import TableUndoReport
 from kingbus.procedures.undo.session import Session
 from kingbus.procedures.undo.stages import columns_equal_values_sql
@@ -46,7 +46,7 @@ def preview_reinsertion(
 
 def _try_rows(session: Session, work: TableUndo, copy: str, advance: Callable[[int], None]) -> int | None:
     """Insert the deleted rows into `copy`, and return their number, or None at an obstacle."""
-    session.run(f"CREATE TEMPORARY TABLE {copy} LIKE {quote_table_name(work.structure.table)}")
+    session.run(f"CREATE TEMPORARY TABLE {copy} LIKE {work.structure.table.sql}")
     # An ordinary index over columns rejects no row, and is costly to fill.
     parts = session.query_rows(f"SHOW INDEX FROM {copy}")
     needed = {name for _, repeats, name, _, column, *_ in parts if not (int(repeats) and column)}
@@ -82,11 +82,11 @@ def _obstacles_sql(structure: TableStructure) -> Iterator[str]:
 
     for names in dict.fromkeys(map(tuple, (structure.key, *structure.unique_keys))):
         equal = columns_equal_values_sql("t", names, values(names))
-        yield f"STRAIGHT_JOIN {quote_table_name(structure.table)} t WHERE {equal}"
+        yield f"STRAIGHT_JOIN {structure.table.sql} t WHERE {equal}"
     for key in structure.foreign_keys_to_parents:
         equal = columns_equal_values_sql("t", key.referenced_columns, values(key.columns))
         given = " AND ".join(f"NOT {value} <=> NULL" for value in values(key.columns))
         yield (
-            f"LEFT JOIN {quote_table_name(key.parent_table)} t ON {equal}"
+            f"LEFT JOIN {key.parent_table.sql} t ON {equal}"
             f" WHERE t.{quote_qualified_name(key.referenced_columns[0])} IS NULL AND {given}"
         )

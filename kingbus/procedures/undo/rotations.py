@@ -9,12 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.procedures.mistakes.errors import UndoRefusedError
-from kingbus.procedures.mistakes.table_structures import (
-    SchemaReader,
-    TableStructure,
-    quote_qualified_name,
-    quote_table_name,
-)
+from kingbus.procedures.mistakes.table_structures import SchemaReader, TableStructure, quote_qualified_name
 from kingbus.procedures.undo.session import Session
 from kingbus.statements.statement import QualifiedTableName
 from kingbus.statements.table_history import TableDdlHistory
@@ -35,7 +30,7 @@ def check_renamed_table_not_copied(
         if _tables_may_share_rows(session, catalogue, structure, table):
             reason = f"{table} may have got its rows, and would stay as the mistake left them"
             raise UndoRefusedError(f"{structure.table} {step.describe_table_change(reason)}")
-        query = f"SELECT * FROM {quote_table_name(table)} LIMIT 10"
+        query = f"SELECT * FROM {table.sql} LIMIT 10"
         if catalogue.is_readable_base_table(table) and session.query_rows(query):
             yield (
                 f"the undo's rows are put back in the renamed table {structure.table}, whose former name {step} gave "
@@ -64,9 +59,9 @@ def _tables_may_share_rows(
         alike = [f"{' + '.join(alike)} > {len(alike) // 2}"]
     condition = " AND ".join([*(f"o.{it} = n.{it}" for it in key), *alike])
     for order in [f"ORDER BY {it} {way}" for it in key[:1] for way in ("", "DESC")] or [""]:
-        sample = f"SELECT {', '.join(names)} FROM {quote_table_name(new)} {order} LIMIT {_COPY_DETECTION_SAMPLE_ROWS}"
+        sample = f"SELECT {', '.join(names)} FROM {new.sql} {order} LIMIT {_COPY_DETECTION_SAMPLE_ROWS}"
         found = session.query_with_time_limit(
-            f"SELECT 1 FROM ({sample}) n JOIN {quote_table_name(old.table)} o ON {condition} LIMIT 1"
+            f"SELECT 1 FROM ({sample}) n JOIN {old.table.sql} o ON {condition} LIMIT 1"
         )
         if found is None or found:
             return True

@@ -17,7 +17,7 @@ from kingbus.procedures.mistakes.log.later_log import UNDO_MARKER_SAVEPOINT_NAME
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.procedures.mistakes.log.parent_keys import ParentKeyReuseDetector
 from kingbus.procedures.mistakes.row_files import KEYS_FILE_SUFFIX, list_rows_needing_backfill, write_rows_to_json_file
-from kingbus.procedures.mistakes.table_structures import SchemaReader, Trigger, quote_table_name
+from kingbus.procedures.mistakes.table_structures import SchemaReader, Trigger
 from kingbus.procedures.progress import ProgressBarUpdate, begin_progress_bar_phase
 from kingbus.procedures.undo import triggers
 from kingbus.procedures.undo.checks import UndoSafetyChecks
@@ -314,7 +314,7 @@ class TransactionUndoRunner:
         session.run("BEGIN")
         for work in self._plan.tables:
             session.query_rows(
-                f"SELECT 1 FROM {quote_table_name(work.structure.table)} LIMIT 0 FOR UPDATE"  # noqa: S608
+                f"SELECT 1 FROM {work.structure.table.sql} LIMIT 0 FOR UPDATE"  # noqa: S608
             )
         self._check_definitions_unchanged()
 

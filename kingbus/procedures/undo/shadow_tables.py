@@ -11,8 +11,9 @@ from typing import Final
 from kingbus.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.procedures.mistakes.errors import UndoRefusedError
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
-from kingbus.procedures.mistakes.table_structures import QueryFunction, SchemaReader, quote_table_name
+from kingbus.procedures.mistakes.table_structures import SchemaReader
 from kingbus.procedures.undo import triggers
+from kingbus.rows.definitions import QueryFunction
 from kingbus.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
 from kingbus.statements.history import is_shadow_table_name
 from kingbus.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, INSERT, QualifiedTableName
@@ -253,7 +254,7 @@ class ShadowTableDetector:
                 if 2 * len(shared) >= len(columns):
                     raise UndoRefusedError(
                         f"this user cannot see whether triggers copy {table} to {other}",
-                        hint=f"to let the user see them: GRANT TRIGGER ON {quote_table_name(table)}",
+                        hint=f"to let the user see them: GRANT TRIGGER ON {table.sql}",
                     )
 
 

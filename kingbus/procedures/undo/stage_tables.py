@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
-from kingbus.procedures.mistakes.table_structures import quote_qualified_name, quote_table_name
+from kingbus.procedures.mistakes.table_structures import quote_qualified_name
 from kingbus.rows.definitions import ColumnDefinition
 
 _OFF_PAGE_COLUMN_TYPES: Final = {"varchar": "text", "varbinary": "blob"}
@@ -33,7 +33,7 @@ class TemporaryTableDdlBuilder:
         """
         self._logged = logged
         self._defined = {each.name: each for each in logged.structure.columns if not each.is_hidden}
-        self._real = self._model = quote_table_name(logged.structure.table)
+        self._real = self._model = logged.structure.table.sql
         self._bare = quote_qualified_name(logged.structure.table.schema, f"#kingbus_o{number}")
 
     def work_around_error(self, code: int) -> bool:

@@ -20,7 +20,7 @@ from typing import Final
 from kingbus.procedures.mistakes.comparison import values_identical_sql
 from kingbus.procedures.mistakes.log.changes import LaterRowOutcome, NetRowChange, columns_to_verify
 from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
-from kingbus.procedures.mistakes.table_structures import quote_qualified_name, quote_table_name
+from kingbus.procedures.mistakes.table_structures import quote_qualified_name
 from kingbus.procedures.undo.stage_tables import TemporaryTableDdlBuilder
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, INSERT
@@ -94,7 +94,7 @@ class UndoSqlBuilder:
         self._names = {
             each: quote_qualified_name(schema, f"#kingbus_{each}_{number}") for each in _TEMPORARY_TABLE_ALIASES
         }
-        self._names["t"] = quote_table_name(logged.structure.table)
+        self._names["t"] = logged.structure.table.sql
 
     # The following methods create the temporary tables and fill them with the rows to undo.
 
@@ -216,7 +216,7 @@ class UndoSqlBuilder:
             yield (
                 f"INSERT IGNORE INTO {self._names['m']} SELECT "
                 f"DISTINCT p.n, {RowSkipReason.INHERITED}"
-                f" FROM {self._from_tables_sql('pl')} STRAIGHT_JOIN {quote_table_name(key.child_table)} c"
+                f" FROM {self._from_tables_sql('pl')} STRAIGHT_JOIN {key.child_table.sql} c"
                 f" ON {columns_equal_values_sql('c', key.columns, own)} "
                 f"WHERE p.tied AND p.kind = '{CHANGE_KIND_UPDATE}'"
                 f" AND {_ROW_RANGE_PLACEHOLDER}"
@@ -588,7 +588,7 @@ class UndoSqlBuilder:
         own = [f"h.c{self._logged.places[name]}" for name in key.referenced_columns]
         return (
             f"FROM {self._from_tables_sql('phl')}"
-            f" STRAIGHT_JOIN {quote_table_name(key.child_table)} c ON {columns_equal_values_sql('c', key.columns, own)}"
+            f" STRAIGHT_JOIN {key.child_table.sql} c ON {columns_equal_values_sql('c', key.columns, own)}"
             f" {_orphan_join_and_where_sql(key, own, 'TRUE')}"
         )
 
@@ -741,7 +741,7 @@ def count_orphan_rows_sql(key: ForeignKey) -> str:
     The undo runs the query before and after its changes, in one snapshot, to detect orphans that triggers create.
     """
     own = [f"c.{quote_qualified_name(name)}" for name in key.columns]
-    return f"SELECT COUNT(*) FROM {quote_table_name(key.child_table)} c {_orphan_join_and_where_sql(key, own, 'TRUE')}"
+    return f"SELECT COUNT(*) FROM {key.child_table.sql} c {_orphan_join_and_where_sql(key, own, 'TRUE')}"
 
 
 def _column_mask_code_sql(at: int) -> str:
@@ -770,7 +770,7 @@ def columns_equal_values_sql(alias: str, names: Sequence[str], values: Sequence[
 def _orphan_join_and_where_sql(key: ForeignKey, values: Sequence[str], condition: str) -> str:
     given = " AND ".join(f"{value} IS NOT NULL" for value in values)
     return (
-        f"LEFT JOIN {quote_table_name(key.parent_table)} r ON "
+        f"LEFT JOIN {key.parent_table.sql} r ON "
         f"{columns_equal_values_sql('r', key.referenced_columns, values)}"
         f" WHERE ({condition}) AND {given} AND r.{quote_qualified_name(key.referenced_columns[0])} <=> NULL"
     )

@@ -17,7 +17,6 @@ from kingbus.procedures.mistakes.log.decoders import RowDecoderCache
 from kingbus.procedures.mistakes.log.found import BinlogSearchResult, is_logged_after
 from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.procedures.mistakes.log.transactions import TransactionReader
-from kingbus.procedures.mistakes.table_structures import quote_table_name
 from kingbus.procedures.undo.session import Session
 from kingbus.rows.sessions import NULL
 from kingbus.servers.errors import ServerRefusedError
@@ -139,7 +138,7 @@ def _find_uncopied_columns(session: Session, logged: TableChangeDecoder, copied:
 def _is_column_default(session: Session, logged: TableChangeDecoder, column: str, value: str) -> bool:
     if value == NULL or not value.strip("X'0.:- e"):
         return True
-    query = f"SELECT DEFAULT({column}) <=> {value} FROM {quote_table_name(logged.structure.table)} LIMIT 1"  # noqa: S608
+    query = f"SELECT DEFAULT({column}) <=> {value} FROM {logged.structure.table.sql} LIMIT 1"  # noqa: S608
     try:
         return any(is_default for (is_default,) in session.query_rows(query))
     # The server rejects DEFAULT() if the column has no default, or if its default is an expression.

@@ -12,17 +12,12 @@ from typing import Final
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.comparison import values_identical_sql
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
-from kingbus.procedures.mistakes.table_structures import (
-    QueryFunction,
-    SchemaReader,
-    TableStructure,
-    quote_qualified_name,
-    quote_table_name,
-)
+from kingbus.procedures.mistakes.table_structures import SchemaReader, TableStructure, quote_qualified_name
 from kingbus.procedures.undo.plans import UndoPlan
 from kingbus.procedures.undo.table_work import TableUndo
+from kingbus.rows.definitions import QueryFunction
 from kingbus.statements.history import is_shadow_table_name
-from kingbus.statements.statement import INSERT, QualifiedTableName
+from kingbus.statements.statement import INSERT, SYSTEM_SCHEMAS_SQL, QualifiedTableName
 
 _SHARED_COLUMN_RATIO_MIN: Final = 0.8
 """The fraction of the narrower table's columns that two tables must have in common before one is suspected to be a copy
@@ -49,8 +44,8 @@ def find_originals_of_table_copies(
                 raise _make_table_copy_error(name, table)
     columns: dict[QualifiedTableName, set[str]] = defaultdict(set)
     for schema, each, column in ask(
-        "SELECT table_schema, table_name, column_name FROM information_schema.columns"
-        " WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')",
+        "SELECT table_schema, table_name, column_name FROM information_schema.columns"  # noqa: S608
+        f" WHERE table_schema NOT IN {SYSTEM_SCHEMAS_SQL}",
         (),
     ):
         columns[QualifiedTableName(schema, each)].add(column.lower())
@@ -136,7 +131,7 @@ def _count_rows_in_both_tables(work: TableUndo, structure: TableStructure, other
                 continue
             conditions.append(values_identical_sql(work.logged.columns[places[name]], theirs, value))
     query, count = (
-        work.stage.count_deleted_rows_matching_sql(quote_table_name(structure.table), " AND ".join(conditions)),
+        work.stage.count_deleted_rows_matching_sql(structure.table.sql, " AND ".join(conditions)),
         0,
     )
     for removed, shared in work.query_in_row_ranges(query):

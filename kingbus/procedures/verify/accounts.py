@@ -22,7 +22,7 @@ _ACCOUNT_COLUMNS: Final = (
     *("password_expired", "password_lifetime", "password_require_current"),
     *("password_reuse_history", "password_reuse_time"),
 )
-MARIADB_ACCESS_BITS: Final = {
+_MARIADB_ACCESS_BITS: Final = {
     "SET USER": 30,
     "FEDERATED ADMIN": 31,
     "CONNECTION ADMIN": 32,
@@ -75,30 +75,45 @@ def _global_grants(catalog: Catalog) -> Iterator[tuple[str, Attributes]]:
         account, held = _account(row), read_privilege_columns(row)
         if not catalog.dialect.is_mariadb:
             held |= {name: dynamic.get((account, name)) for name in known if "_" in name}
-        # Which of these bits SUPER includes depends on the release that has stored them.
-        elif not (catalog.is_mixed and held["SUPER"]):
-            access = stored.get(account, {}).get("access", 0)
-            held |= {it: access >> at & 1 for it, at in MARIADB_ACCESS_BITS.items() if it in known}
+        else:
+            bits = read_access_bits(catalog, stored.get(account, {}), has_super=held["SUPER"])
+            held |= {name: is_held for name, is_held in bits.items() if name in known}
         if row["user"] == catalog.relay_user:
             # kingbus grants this privilege unlogged, and only at servers that may be promoted.
             held.pop(reserved_connection_privilege(catalog.dialect), None)
         yield f"ON *.* TO {account}", held
 
 
-def _local_grants(catalog: Catalog) -> Iterator[tuple[str, Attributes]]:
+def read_access_bits(catalog: Catalog, stored: Row, *, has_super: bool) -> Attributes:
+    """Read the privileges that only MariaDB's `global_priv` has, as far as both servers can be compared by them."""
+    # Which of these bits SUPER includes depends on the release that has stored them.
+    if catalog.is_mixed and has_super:
+        return {}
+    return {name: stored.get("access", 0) >> at & 1 for name, at in _MARIADB_ACCESS_BITS.items()}
+
+
+def list_local_grants(catalog: Catalog) -> Iterator[tuple[Row, str, Attributes]]:
+    """Yield each grant on a schema, table, column or routine, with the SQL after ON and the privileges of its row."""
     for row in read_grant_table(catalog, "db"):
-        yield f"ON {catalog.name(row['db'])}.* TO {_account(row)}", read_privilege_columns(row)
-    # GRANT ALL includes these only in newer releases of MariaDB.
-    ignored = {"Delete versioning rows", "Show Create Routine"} if catalog.is_mixed else set()
+        yield row, f"{catalog.name(row['db'])}.*", read_privilege_columns(row)
     for table, column in (("tables_priv", "table_priv"), ("columns_priv", "column_priv"), ("procs_priv", "proc_priv")):
         for row in read_grant_table(catalog, table):
-            place = catalog.name(row["db"], row.get("table_name") or row["routine_name"].lower())
-            if "column_name" in row:
-                place += f" ({quote_sql_identifier(row['column_name'])})"
+            target = catalog.name(row["db"], row.get("table_name") or row["routine_name"].lower())
             if "routine_type" in row:
-                place = f"{row['routine_type']} {place}"
-            if privileges := set(row[column].split(",")) - ignored - {""}:
-                yield f"ON {place} TO {_account(row)}", {"privileges": privileges}
+                target = f"{row['routine_type']} {target}"
+            yield row, target, dict.fromkeys(filter(None, row[column].split(",")), True)
+
+
+def _local_grants(catalog: Catalog) -> Iterator[tuple[str, Attributes]]:
+    # GRANT ALL includes these only in newer releases of MariaDB.
+    ignored = {"Delete versioning rows", "Show Create Routine"} if catalog.is_mixed else set()
+    for row, target, held in list_local_grants(catalog):
+        column = f" ({quote_sql_identifier(row['column_name'])})" if "column_name" in row else ""
+        name = f"ON {target}{column} TO {_account(row)}"
+        if "select_priv" in row:
+            yield name, held
+        elif privileges := held.keys() - ignored:
+            yield name, {"privileges": privileges}
 
 
 def _role_grants(catalog: Catalog) -> Iterator[tuple[str, Attributes]]:

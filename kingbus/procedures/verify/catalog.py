@@ -9,11 +9,11 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
-from kingbus.procedures.verify.definitions import SYSTEM_SCHEMAS_SQL, strip_display_attributes
+from kingbus.procedures.verify.definitions import strip_display_attributes
 from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.server import AdminServerConnection
-from kingbus.statements.statement import QualifiedTableName
+from kingbus.statements.statement import SYSTEM_SCHEMAS_SQL, QualifiedTableName
 from kingbus.texts import quote_sql_identifier
 
 Row: TypeAlias = dict[str, Any]

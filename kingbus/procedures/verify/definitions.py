@@ -10,10 +10,9 @@ from typing import Any, Final
 
 from kingbus.servers.dialect import quoted
 from kingbus.servers.server import AdminServerConnection
-from kingbus.statements.statement import QualifiedTableName
-from kingbus.texts import quote_sql_identifier
+from kingbus.statements.statement import SYSTEM_SCHEMAS_SQL, QualifiedTableName
+from kingbus.texts import decode_if_bytes
 
-SYSTEM_SCHEMAS_SQL: Final = "('mysql', 'sys', 'information_schema', 'performance_schema')"
 _LIST_TABLES_SQL: Final = (
     "SELECT table_schema, table_name, table_rows, create_time FROM information_schema.tables"  # noqa: S608
     " WHERE table_type NOT IN ('VIEW', 'SYSTEM VIEW', 'TEMPORARY') AND CAST(table_schema AS BINARY)"
@@ -162,7 +161,7 @@ def read_table_definition(server: AdminServerConnection, table: QualifiedTableNa
         return None
     # Read the indexes with SHOW INDEX, because, unlike `information_schema`, that statement fails for a locked or
     # damaged table and says why.
-    keys = server.ask(f"SHOW INDEX FROM {quote_sql_identifier(table.schema)}.{quote_sql_identifier(table.name)}")
+    keys = server.ask(f"SHOW INDEX FROM {table.sql}")
     rows = sorted(ask("columns"), key=lambda row: row["ORDINAL_POSITION"])
     period = [row for row in rows if row.get("GENERATION_EXPRESSION") == "ROW START"]
     indexes = (_parse_show_index_rows(list(parts)) for _, parts in groupby(keys, lambda row: row["Key_name"]))
@@ -192,10 +191,3 @@ def _parse_show_index_rows(parts: list[dict[str, Any]]) -> Index | None:
         sort_columns=tuple(part["Column_name"] for part in whole),
         is_unique=not int(first["Non_unique"]),
     )
-
-
-def decode_if_bytes(value: Any) -> Any:
-    """Return `value` as a string if it is bytes, because some MySQL 8 versions return information_schema
-    text as bytes.
-    """
-    return value.decode(errors="replace") if isinstance(value, bytes) else value

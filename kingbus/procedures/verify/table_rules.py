@@ -9,7 +9,6 @@ from kingbus.procedures.verify.create_table import parse_create_table
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.server import AdminServerConnection
 from kingbus.statements.statement import QualifiedTableName
-from kingbus.texts import quote_sql_identifier
 
 _NO_SUCH_TABLE_CODES: Final = frozenset((1049, 1146))
 
@@ -46,7 +45,7 @@ def _printing_exactly(server: AdminServerConnection) -> Iterator[None]:
 def _show_create_table(server: AdminServerConnection, table: QualifiedTableName) -> str:
     """Return the table's definition, or "" if it has just been dropped."""
     try:
-        rows = server.rows(f"SHOW CREATE TABLE {quote_sql_identifier(table.schema)}.{quote_sql_identifier(table.name)}")
+        rows = server.rows(f"SHOW CREATE TABLE {table.sql}")
     except ServerRefusedError as error:
         if error.code in _NO_SUCH_TABLE_CODES:
             return ""

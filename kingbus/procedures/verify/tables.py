@@ -24,7 +24,6 @@ from kingbus.procedures.verify.queries import (
 from kingbus.procedures.verify.sequences import follow_sequence
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.statements.statement import QualifiedTableName
-from kingbus.texts import quote_sql_identifier
 
 EQUAL, DIFFERENT, MISSING, EXTRA, NOT_COMPARED = ("equal", "different", "missing", "extra", "not-compared")
 DIFFERING_KEYS_SHOWN_MAX: Final = 5
@@ -369,8 +368,7 @@ class TableComparison:
         return self._pair.query_with_source_rows_locked(locking, queries)
 
     def _substitute_table_names(self, query: str) -> list[str]:
-        names = (f"{quote_sql_identifier(table.schema)}.{quote_sql_identifier(table.name)}" for table in self._names)
-        return [query.replace(ChecksumQueryBuilder.TABLE, name) for name in names]
+        return [query.replace(ChecksumQueryBuilder.TABLE, table.sql) for table in self._names]
 
 
 def _index_rows_by_key(result: QueryResultRows, key_width: int) -> _RowValuesByKey:

@@ -9,14 +9,13 @@ from contextlib import closing
 from typing import Final
 
 from kingbus.errors import KingbusError
-from kingbus.procedures.recovery.dump_contents import SYSTEM_SCHEMAS
 from kingbus.procedures.setup.apply.context import Context
 from kingbus.procedures.setup.folder import folder_files
 from kingbus.procedures.setup.folder.contents import generate_password
 from kingbus.procedures.setup.folder.site import SNAPSHOT_PASSWORD_FILE, SNAPSHOT_USER, Account
 from kingbus.procedures.setup.running import logged_accounts
 from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.statements.statement import QualifiedTableName
+from kingbus.statements.statement import SYSTEM_SCHEMAS, QualifiedTableName
 from kingbus.texts import quote_sql_identifier
 
 _FLUSH_TABLES_SINCE: Final = (8, 0, 23)
