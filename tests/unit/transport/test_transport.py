@@ -26,7 +26,7 @@ from kingbus.transport.call import call_url, greet, stranger_hello
 from kingbus.transport.codec import HELLO_LIMITS, PROTOCOL, FrameBuffer, FrameType, encode_frame, encode_message
 from kingbus.transport.connection import dial, open_listener
 from kingbus.transport.errors import AddressInUseError, CallRefusedError, HelloRefusedError, PeerUnreachableError
-from kingbus.transport.hello import Lane, Refusal, Verdict, judge
+from kingbus.transport.hello import Lane, OldestPeer, Refusal, Verdict, judge
 from kingbus.transport.kept_connections import CONNECTIONS_MAX
 from kingbus.transport.peer import Timings
 from kingbus.transport.queues import APPEND_LANE_TYPES, LaneQueue, coalesce, message_bytes
@@ -340,6 +340,30 @@ def test_removed_member_id_from_another_cluster_gets_a_cluster_mismatch_error():
     assert judge(hello, member_id=1, cluster=cluster).code == Refusal.CLUSTER
     hello.cluster_id = 7
     assert judge(hello, member_id=1, cluster=cluster).code == Refusal.REMOVED
+
+
+@pytest.mark.parametrize(
+    ("command_version", "version", "is_refused"),
+    [
+        (3, "0.1.0", True),
+        (19, "0.8.0+g2f50575a", True),
+        (20, "0.9.0", False),
+        (0, "0.8.0+g2f50575a", True),
+        (0, "0.9.0+src1a2b3c4d", False),
+        (0, "0.10.0", False),
+        (0, "", False),
+    ],
+)
+def test_a_node_of_an_old_release_is_refused_with_the_steps_to_upgrade(command_version, version, is_refused):
+    """A node that joins sends no command version."""
+    hello = peer_pb2.Hello(protocol=PROTOCOL, lane="call", command_version=command_version, version=version)
+    cluster, oldest = Cluster(cluster_id=7), OldestPeer(command_version=20, release="0.9.0")
+
+    verdict = judge(hello, member_id=1, cluster=cluster, oldest=oldest)
+
+    assert verdict.code == (Refusal.VERSION if is_refused else "")
+    assert ("stop all nodes, upgrade them, and start them" in verdict.reason) == is_refused
+    assert judge(hello, member_id=1, cluster=cluster).accepted
 
 
 @pytest.mark.parametrize(("own", "theirs"), [(0, 0), (0, 3), (3, 0), (3, 3), (3, 4)])
