@@ -99,8 +99,8 @@ def configured_source_flavor(config: SourceConfig) -> str:
 
 
 def encode_connect_timeout_for_raft(seconds: float | None) -> int:
-    """Convert the `connect-timeout` option to whole seconds for the Raft log. The default is stored as 0, so that nodes
-    of older versions, which do not know the option, accept the entry.
+    """Convert the `connect-timeout` option to whole seconds for the Raft log. The default is stored as 0, as in entries
+    from before that option.
     """
     whole = math.ceil(seconds or 0)
     return 0 if whole == DEFAULT_SOURCE_TIMEOUT_SECONDS else whole

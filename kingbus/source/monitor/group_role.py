@@ -48,7 +48,7 @@ class SwitchGroupMemberError(KingbusError):
 
 def encode_follow_option(follow: str) -> str:
     """Convert the source's `follow` option (the replication group role to replicate from) for storage in the Raft log.
-    The default, `auto`, is stored as "", so that nodes of older versions accept the entry.
+    The default, `auto`, is stored as "", as in entries from before that option.
     """
     return "" if follow == "auto" else follow
 

@@ -131,7 +131,7 @@ async def test_non_blocking_client_ahead_of_the_relay_gets_error_1105_instead_of
 
 
 async def test_replica_waits_at_a_source_position_that_the_relay_has_not_reached(autojump_clock: object) -> None:
-    """The source has left out its last transaction, and a member is too old to store that."""
+    """The source has left out its last transaction, and the log has not stored that yet."""
     scene = Scene(having(""))
     scene.told = having("", skipped=(1, scene.file.events[-4].start, scene.file.end))
     async with scene.attached(scene.request("position", **WAITS)) as replica:

@@ -24,6 +24,7 @@ from kingbus.state.command import (
     UnknownCommandVersionError,
     decode_command,
     encode_command,
+    min_format_version_for_message,
     split_entry_data,
 )
 
@@ -114,6 +115,11 @@ def test_encoded_raft_command_carries_the_minimum_version_needed_to_read_it(comm
     """A member of the previous version reads everything that is not new, and refuses the rest."""
     fresh = Command.FromString(command.SerializeToString())
     assert decode_command(encode_command(fresh))[0].version == version
+
+
+def test_a_forwarded_message_needs_the_version_of_its_command() -> None:
+    parts = User(name="u"), User(accepts_cascades=True), ClusterKey(), ClusterKey(serial_prefix=1)
+    assert [min_format_version_for_message(each) for each in parts] == [20, 21, 20, 21]
 
 
 @pytest.mark.parametrize("version", range(1, COMMAND_FORMAT_VERSION_MAX + 1))

@@ -1182,6 +1182,16 @@ def test_binlog_lookup_by_name_does_not_scan_the_file_list() -> None:
     assert state.find_file_by_name("binlog.000009") is None
 
 
+def test_state_digest_leaves_out_the_undo_log_of_the_configuration() -> None:
+    """Healthy members may have different entries in it."""
+    applied = held_whole()
+    applied.apply(Command(user_changes=UserChanges(users=[User(name="u")])))
+    hashed = applied.state.digest()
+    assert list(applied.state.list_changes)
+    applied.state.list_changes.drop_changes_before_index(applied.state.index + 1)
+    assert applied.state.digest() == hashed
+
+
 def test_state_digest_covers_the_closed_files() -> None:
     applied = history()[0]
     state = applied.state
