@@ -253,9 +253,7 @@ def remove_database_instance(choice: SourceChoice, address: str) -> None:
 
 
 def record_former_source_rejoined(choice: SourceChoice, identity: str) -> None:
-    """Record that a former source has been attached as a replica. Only existing entries of the server list are changed,
-    so nodes of older versions can store the result too.
-    """
+    """Record that a former source has been attached as a replica. Only existing entries of the server list change."""
     _cancel_former_source_rejoin(choice, identity)
     leftovers.note_rejoined(choice, identity)
     for each in choice.instances:

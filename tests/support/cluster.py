@@ -486,11 +486,15 @@ class KingbusCluster:
             )
 
     def wait_equal(self, *, seconds: float = 30.0) -> None:
-        """Wait until all running nodes have applied the same and show the same state."""
+        """Wait until all running nodes have applied the same and show the same state.
+
+        Two versions may hash a state differently, so only nodes of one version are compared, as in `cluster scrub`.
+        """
 
         def equal() -> bool:
             views = [node.status() for node in self.running]
-            return len({(view["applied_index"], view["state_hash"]) for view in views}) == 1
+            hashes = {(view["version"], view["state_hash"]) for view in views}
+            return len({view["applied_index"] for view in views}) == 1 and len(hashes) == len(dict(hashes))
 
         wait_for(equal, what="equal states", seconds=seconds, explain=self.states)
 
