@@ -425,29 +425,6 @@ class ProblemCode(StrEnum):
         cause="the cluster has grown since that member's configuration was written",
         restarts_member=True,
     )
-    VERSION_OLD = "version-old", ProblemKind(
-        "warning", _VERSIONS_DIFFER_ALERT,
-        "a member's kingbus version is too old to report its replicas",
-        "upgrade this member",
-        cause="the replicas of that older member are missing from this status",
-        restarts_member=True,
-    )
-    NOT_ENCRYPTED = "not-encrypted", ProblemKind(
-        "warning", _VERSIONS_DIFFER_ALERT,
-        "a member is too old for TLS between members",
-        "upgrade the older members, one at a time",
-        cause="that member runs an older kingbus version, which cannot use TLS between members",
-        restarts_member=True,
-    )
-    AUTH_MIXED = "auth-mixed", ProblemKind(
-        "warning", _VERSIONS_DIFFER_ALERT,
-        "only some members require credentials for the admin API, and all will after the upgrade",
-        "give each client a token or an account, then upgrade the remaining members",
-        "give each admin API client a token or an account (--token-file FILE, or kingbus login) before the last member "
-        "is upgraded",
-        "a member without an auth section lets whoever reaches it control the whole cluster",
-        restarts_member=True,
-    )
     TASK_FAILED = "task-failed", ProblemKind(
         "degraded", PrometheusAlertRule("KingbusTaskFailed", "5m"),
         "a member's background task has failed and is restarted; commits are not affected",

@@ -2,7 +2,7 @@
 
 A node is usually a reading behind the leader, so a difference counts only with evidence: the other member had something
 both before and after a reading in which this node did not find it. Only a suspicion costs further requests to the
-store, and nothing is written there. A member that does not answer, or runs an earlier release, is not judged.
+store, and nothing is written there. A member that does not answer is not judged.
 """
 
 import json

@@ -6,8 +6,7 @@ log as that peer.
 """
 
 import json
-from collections.abc import Awaitable, Callable, Iterator
-from functools import partial
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import trio
@@ -16,7 +15,6 @@ from kingbus import log
 from kingbus.accounts.token_verifiers import make_token_verifier
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.api.member_requests import packed, unpacked
-from kingbus.admin.status.open_members import AdminApiAuthState, mixed_auth_warning, probe_auth_requirement
 from kingbus.beat import sleep_until_changed
 from kingbus.config.credentials import Credentials
 from kingbus.daemon.cluster_view import ClusterView
@@ -24,9 +22,7 @@ from kingbus.errors import KingbusError
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
 from kingbus.pb.command_pb2 import Authentication
-from kingbus.problems import Problem, ProblemCode
 from kingbus.state.authentication import (
-    MIN_VERSION_FOR_AUTH_ANNOUNCEMENT,
     build_auth_announcement,
     derive_cluster_authentication,
 )
@@ -37,10 +33,6 @@ _log = log.get_logger("admin")
 AUTH_CALL_METHOD: Final = "authentication"
 PEER_CALL_SECONDS_MAX: Final = 1.0
 AUTH_REQUIREMENT_POLL_SECONDS: Final = 0.5
-AUTH_POLL_DURING_UPGRADE_SECONDS: Final = 5.0
-"""During a rolling upgrade, the interval in seconds at which the other members are asked whether their admin APIs
-require credentials.
-"""
 AUTH_REQUIREMENT_WAIT_SECONDS_MAX: Final = 5.0
 """How long an API request waits for a new member to learn whether credentials are required."""
 
@@ -81,8 +73,8 @@ class ClusterAuthRequirementTracker:
         self._has_asked = False
         self._has_answer = False
         self._news = trio.Event()
-        self._openness: dict[int, AdminApiAuthState] = {}
-        self._has_met_older = False
+        self._requires_credentials: dict[int, bool] = {}
+        """What each peer that has answered says about its own configuration."""
 
     def hash_admin_tokens(self, credentials: Credentials, *, cluster_id: int) -> None:
         """Compute salted hashes of this member's admin API tokens, to be published in the Raft log so that other
@@ -99,18 +91,12 @@ class ClusterAuthRequirementTracker:
     def settings_to_publish(self) -> Authentication | None:
         """Return this member's admin API authentication settings, for publication in the Raft log.
 
-        Return None until every member is known to run a kingbus version that can read those settings.
+        Return None until this member has applied the Raft entry with its own attributes, on which the settings build.
         """
-        state, present = self._view.state(), self._member_ids()
-        own = state.members.get(self._id)
-        if own is None:
-            # Publish no authentication settings yet. Until this member has applied the Raft entry with its own
-            # attributes, it may not know whether the other members' versions can read the settings.
+        state = self._view.state()
+        if self._id not in state.members:
             return None
-        all_are_known = state.has_final_server_ids or present <= state.members.keys()
-        if not own.HasField("authentication") and (self._is_rolling_upgrade_in_progress or not all_are_known):
-            return None
-        return build_auth_announcement(self._id, self._configured, state.members, present)
+        return build_auth_announcement(self._id, self._configured, state.members, self._member_ids())
 
     def latest_required_credentials(self) -> tuple[int, Authentication]:
         """Return the newest known setting of which credentials the admin API requires, with the Raft index at which
@@ -138,15 +124,6 @@ class ClusterAuthRequirementTracker:
             )
         return self.latest_required_credentials()[1]
 
-    def problems(self) -> Iterator[Problem]:
-        """Yield a status warning if, during a rolling upgrade, some members require credentials for their admin API and
-        others do not.
-        """
-        if self._is_rolling_upgrade_in_progress:
-            known = self._openness | {self._id: _auth_mode_label(self._configured.required)}
-            if text := mixed_auth_warning({each.name: known.get(each.id) for each in self._view.cluster()}):
-                yield Problem(code=ProblemCode.AUTH_MIXED, text=text)
-
     async def answer_peer_auth_query(self, caller: int, body: bytes) -> bytes:
         """Answer another member's RPC that asks which credentials the cluster's admin API requires.
         The reply includes the Raft index on which the answer is based.
@@ -160,31 +137,26 @@ class ClusterAuthRequirementTracker:
         """Ask the other members periodically which credentials the admin API requires, whenever this member's own Raft
         log may be too outdated to tell. Runs until cancelled.
         """
-        next_probe, was_required = trio.current_time(), False
+        was_required = False
         while True:
             changed = self._next_change()
-            # Skip the slow HTTP probe of older-version members in the first polling round, because admin API requests
-            # are blocked until that round ends.
-            probes = self._has_asked and self._is_rolling_upgrade_in_progress and trio.current_time() >= next_probe
             is_open = not self._configured.required
             is_behind = self._view.is_behind() or self._is_far_behind()
             asks = is_open and (not self._has_answer or is_behind)
-            if probes or asks:
+            if asks:
                 async with trio.open_nursery() as nursery:
                     for member in self._other_members():
-                        nursery.start_soon(partial(self._ask_peer_for_auth_settings, member, probes=probes))
-            if probes:
-                next_probe = trio.current_time() + AUTH_POLL_DURING_UPGRADE_SECONDS
+                        nursery.start_soon(self._ask_peer_for_auth_settings, member)
             self._has_asked = True
             self._wake_waiting_requests()
             if is_open and was_required != self.latest_required_credentials()[1].required:
                 was_required = not was_required
                 needed = "a token or an account" if was_required else "no credentials any more"
                 _log.info(f"admin API requests need {needed}, as the cluster has decided")
-            polls = asks or self._is_rolling_upgrade_in_progress or self._is_auth_requirement_undecided
+            polls = asks or self._is_auth_requirement_undecided
             await sleep_until_changed(None if polls else changed, AUTH_REQUIREMENT_POLL_SECONDS)
 
-    async def _ask_peer_for_auth_settings(self, member: Member, *, probes: bool) -> None:
+    async def _ask_peer_for_auth_settings(self, member: Member) -> None:
         try:
             with trio.fail_after(PEER_CALL_SECONDS_MAX):
                 reply = await self._call(member.id, AUTH_CALL_METHOD)
@@ -192,25 +164,10 @@ class ClusterAuthRequirementTracker:
             return
         if reply.status == 200:
             answer = json.loads(reply.body)
-            self._openness[member.id] = _auth_mode_label(answer["own"])
+            self._requires_credentials[member.id] = answer["own"]
             self._has_answer |= answer["is_known"]
             if answer["index"] > self._heard[0]:
                 self._heard = answer["index"], unpacked(answer["cluster"], Authentication())
-        # Status 404 means that the peer's kingbus version predates cluster-wide authentication. Until that peer is
-        # upgraded, only each member's own configuration decides about credentials.
-        elif reply.status == 404:
-            self._has_answer = self._has_met_older = True
-            if probes:
-                await self._probe_auth_of_older_member(member)
-
-    async def _probe_auth_of_older_member(self, member: Member) -> None:
-        announced = self._view.state().members.get(member.id)
-        if announced is not None and announced.admin_urls and member.peer_urls:
-            found = await trio.to_thread.run_sync(
-                probe_auth_requirement, announced.admin_urls[0], member.peer_urls[0], abandon_on_cancel=True
-            )
-            if found is not None:
-                self._openness[member.id] = found
 
     def _wake_waiting_requests(self) -> None:
         self._news.set()
@@ -226,10 +183,6 @@ class ClusterAuthRequirementTracker:
         return [each for each in cluster if each.id != self._id]
 
     @property
-    def _is_rolling_upgrade_in_progress(self) -> bool:
-        return self._view.state().highest_common_format_version(self._member_ids()) < MIN_VERSION_FOR_AUTH_ANNOUNCEMENT
-
-    @property
     def _is_auth_requirement_undecided(self) -> bool:
         """Whether this member cannot tell yet if the admin API must require credentials.
 
@@ -239,14 +192,8 @@ class ClusterAuthRequirementTracker:
         if not self._is_auth_requirement_current:
             return True
         announced = self._view.state().members
-        versions = [announced[each].command_version for each in self._member_ids() & announced.keys()]
-        if (
-            self._has_met_older
-            or min(versions, default=MIN_VERSION_FOR_AUTH_ANNOUNCEMENT) < MIN_VERSION_FOR_AUTH_ANNOUNCEMENT
-        ):
-            return False
         return not self.latest_required_credentials()[1].required and any(
-            self._openness.get(each.id) == "protected"
+            self._requires_credentials.get(each.id)
             and not (each.id in announced and announced[each.id].HasField("authentication"))
             for each in self._other_members()
         )
@@ -265,7 +212,3 @@ class ClusterAuthRequirementTracker:
         if self._id in self._view.state().members:
             return True
         return not self._has_joined and not self._view.is_behind()
-
-
-def _auth_mode_label(is_required: bool) -> AdminApiAuthState:
-    return "protected" if is_required else "open"

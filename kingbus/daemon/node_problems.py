@@ -55,7 +55,6 @@ class NodeProblemCollector:
         is_protected = self.auth_requirement_tracker.latest_required_credentials()[1].required
         yield from self.opened_node.options.config.problems(is_protected=is_protected)
         yield from self._find_lone_founder()
-        yield from self.auth_requirement_tracker.problems()
         yield from self.log_comparer.problems()
         yield from self.opened_node.store.problems
         if damage := self.opened_node.store.corruption_message:

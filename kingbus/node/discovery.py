@@ -114,23 +114,22 @@ class ClusterInfoReply:
                 index=int(found["index"]),
                 members=tuple(sorted(members, key=lambda member: member.id)),
                 removed=frozenset(int(each, 16) for each in found["removed"]),
-                removed_names=frozenset(map(str, found.get("removed_names", ()))),
+                removed_names=frozenset(map(str, found["removed_names"])),
             )
             return cls(
                 cluster=cluster,
                 member_id=int(found["member_id"], 16),
                 leader_id=int(found["leader_id"], 16),
                 bootstrapped=frozenset(int(each, 16) for each in found["bootstrapped"]),
-                key_id=str(found.get("key_id", "")),
-                origin_id=int(found.get("origin_id", "0"), 16),
-                requires_tls=bool(found.get("requires_tls", False)),
-                log_id=_checked_log_id(int(found.get("log_id", "0"), 16)),
-                has_leader=bool(found.get("has_leader", found["leader_id"] != "0")),
+                key_id=str(found["key_id"]),
+                origin_id=int(found["origin_id"], 16),
+                requires_tls=bool(found["requires_tls"]),
+                log_id=_checked_log_id(int(found["log_id"], 16)),
+                has_leader=bool(found["has_leader"]),
                 last_index=int(found["last_index"]),
-                is_current=bool(found.get("is_current", True)),
+                is_current=bool(found["is_current"]),
                 acknowledged={
-                    int(each, 16): (int(term), int(index))
-                    for each, (term, index) in found.get("acknowledged", {}).items()
+                    int(each, 16): (int(term), int(index)) for each, (term, index) in found["acknowledged"].items()
                 },
             )
         except (KeyError, TypeError, ValueError, AttributeError, OverflowError, RecursionError) as error:

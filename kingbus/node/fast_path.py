@@ -39,7 +39,7 @@ may carry an entry; the others carry just a new commit index.
 
 NO_REPLICAS_ACK_FLAG: Final = b"n"
 """A follower puts this flag in the `context` of a Raft acknowledgement if no MySQL replica is reading from it. The
-leader then need not send that follower the new commit index immediately. Older kingbus versions ignore the flag.
+leader then need not send that follower the new commit index immediately.
 """
 
 _COMMIT_STEP_NAMES: Final = ("propose", "append", "acknowledge", "apply")

@@ -36,7 +36,7 @@ UNREPORTED_BACKLOG_ENTRIES_MAX = 128
 """If a follower has more unapplied Raft entries than this, it reports its backlog to the leader in each heartbeat
 response.
 
-The response's `index` field then holds the next entry to apply. Older kingbus versions neither set nor read that field.
+The response's `index` field then holds the next entry to apply.
 """
 _LAG_SAMPLE_INTERVAL_BYTES = 1 << 20
 

@@ -200,7 +200,7 @@ class Backpressure:
             yield from channel.readers()
 
     def _iter_remembered_replicas(self, channels: Mapping[int, PurgeableChannel], now: float) -> Iterator[Reader]:
-        """Yield the replicas that may be attaching again, or that an older member serves."""
+        """Yield the replicas that may be attaching again, or whose member has not reported yet."""
         is_new_leader = self._began_at is not None and now - self._began_at < START_SECONDS
         for need in self._needs():
             if need.replica == ARCHIVER_PSEUDO_REPLICA_NAME or need.dump_refusal_reason:

@@ -299,8 +299,7 @@ class ReplicaTracker:
                 # attempt and never return.
                 return
             if left.refusal == REFUSAL_BINLOG_PURGED:
-                # The replica needs purged binlog files. Record that as Raft log index 0, which older kingbus versions,
-                # lacking the refusal reason, also read as purged.
+                # The replica needs purged binlog files. Record that as Raft log index 0.
                 index = 0
             elif index is None:
                 newest = state.files[-1].first_index if state.files else 0

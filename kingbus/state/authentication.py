@@ -6,14 +6,8 @@ the removed node's setting stays in force until a remaining node that requires a
 """
 
 from collections.abc import Container, Mapping
-from typing import Final
 
 from kingbus.pb.command_pb2 import Authentication, MemberAttributes
-
-MIN_VERSION_FOR_AUTH_ANNOUNCEMENT: Final = 11
-"""The lowest format version of Raft log commands with which a node can tell the cluster that the node's configuration
-requires clients to log in.
-"""
 
 
 def derive_cluster_authentication(members: Mapping[int, MemberAttributes], present: Container[int]) -> Authentication:

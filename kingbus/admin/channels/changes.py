@@ -3,7 +3,7 @@ account to one channel.
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -79,13 +79,11 @@ class ChannelOperations:
         "/channels",
         role=AdminApiRole.ADMIN,
         summary="Add a replication channel for an additional source server",
-        description="Every member must run a version that supports channels. An existing channel is left unchanged.",
+        description="An existing channel is left unchanged.",
         build_reply_method=list_channels,
     )
-    async def add(self, request: schema.AddChannel) -> list[dict[str, Any]]:
-        """Add a replication channel, and return the list of channels. Succeed also if the channel already exists, so
-        that the request can be retried safely.
-        """
+    async def add(self, request: schema.AddChannel) -> str:
+        """Add a replication channel. Succeed also if it already exists, so that the request can be retried safely."""
         name = request.name
         async with self._lock:
             state = self._relays.state
@@ -102,14 +100,7 @@ class ChannelOperations:
                 raise UnavailableError(
                     f"the replication channel {name} could not be added to the cluster", hint="repeating is safe"
                 )
-        return self._channel_list_as_json()
-
-    def _channel_list_as_json(self) -> list[dict[str, Any]]:
-        """List the replication channels in the reply format that nodes of earlier versions expect.
-
-        GTID sets are omitted, because they may be too long for a call between nodes.
-        """
-        return [each.model_dump() for each in views.describe_channels(self._relays.state, {})]
+        return ""
 
     @LeaderRoute(
         "PUT",
@@ -158,7 +149,7 @@ class ChannelOperations:
         build_reply_method=list_channels,
         retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
-    async def remove(self, request: schema.RemoveChannel) -> list[dict[str, Any]]:
+    async def remove(self, request: schema.RemoveChannel) -> str:
         """Remove a replication channel with its source settings, binlog files, ports and accounts on all nodes.
 
         Raises NotFoundError for an unknown channel, and ConflictError if replicas are connected and `force` is not set.
@@ -174,7 +165,7 @@ class ChannelOperations:
             await self._users.revoke_certificates({e.name for e in state.users.values() if e.channel == number})
             await self._propose_and_wait(Command(channel_removal=ChannelRecord(number=number, name=name)))
             _log.info("channel removed", channel=name, number=number)
-        return self._channel_list_as_json()
+        return ""
 
     async def _require_no_connected_replicas(self, name: str, number: int) -> None:
         attached = await self._purger.replicas.fetch_attached_replicas(

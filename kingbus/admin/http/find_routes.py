@@ -70,8 +70,7 @@ class BinlogSearchRoutes:
         description='The reply has one JSON object per line: `{"found": …}` for each matching transaction, oldest '
         'first; `{"read", "size"}` at intervals, as progress in bytes; and at the end `{"message", "is_cut", '
         '"warning", "warnings"}`. `warnings` lists the parts of `warning` as `{"code", "text"}`, with the codes '
-        f"{', '.join(f'`{code}`' for code in SearchWarningCode)}. The last line repeats the `connection` filter, so "
-        "that a client can detect an older node that ignored it.",
+        f"{', '.join(f'`{code}`' for code in SearchWarningCode)}. The last line repeats the `connection` filter.",
         extra_openapi_responses={
             200: {"content": {NDJSON_MEDIA_TYPE: {}}},
             **{status: {"model": replies.Failure} for status in (400, 404, 409, 503)},

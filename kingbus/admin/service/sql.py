@@ -24,7 +24,7 @@ from kingbus.admin.failover.approvals import ApprovedAddressesChange, with_addre
 from kingbus.admin.failover.instances import FILTERED_REPLICA_PATH
 from kingbus.admin.files.purges import PURGE_PATH
 from kingbus.admin.service.operations import AdminOperationRegistry
-from kingbus.admin.users.changes import send_user_change
+from kingbus.admin.users.changes import CHANGE_USERS_PATH
 from kingbus.admin.users.plan import (
     encode_password_verifiers,
     list_users_for_listener,
@@ -299,7 +299,7 @@ class AdminSqlStatementExecutor:
                 return []
         body = await self._build_change_users_body(order)
         try:
-            left_out: Sequence[str] = await send_user_change(self._operations().forward, body)
+            left_out: Sequence[str] = await self._operations().forward("PUT", CHANGE_USERS_PATH, body)
         except KingbusError as error:
             raise _to_mysql_user_error(order, error) from error
         self._users_applied()
@@ -321,8 +321,6 @@ class AdminSqlStatementExecutor:
             "rights": sorted(order.rights),
             "lenient": order.lenient,
         }
-        # Send the optional fields only if they have an effect, because a leader of an earlier version refuses fields
-        # that it does not know.
         if order.require is not None and (order.require.kind or order.action != "create"):
             body["require"] = asdict(order.require)
         if order.within:
@@ -424,7 +422,6 @@ def _statement_users_matching_keys(order: UserStatement, keys: Collection[str]) 
 def _account_request_fields(user: AccountSpecification) -> dict[str, str | bool]:
     assert user.user is not None
     named: dict[str, str | bool] = {"name": user.user}
-    # An older leader refuses unknown fields, so send only the fields that have an effect.
     if user.host != ANY_HOST:
         named["host"] = user.host
     return named | {name: True for name in ("retain", "discard") if getattr(user, name)}

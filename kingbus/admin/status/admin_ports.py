@@ -2,13 +2,13 @@
 
 import http.client
 import json
+import ssl
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Final, TypeAlias
 
 from kingbus.admin.api.reply_dates import measure_clock_difference
-from kingbus.admin.status.open_members import is_remote_loopback_url, make_unverified_connection
 from kingbus.api_types import ClusterMemberData
 from kingbus.health.report import AdminPortProbeResult, AdminPortProbes
 from kingbus.inputs.addresses import MemberUrl
@@ -40,9 +40,9 @@ def probe_down_members(members: Sequence[ClusterMemberData], asked_ahead: float 
 def _probe_admin_port(member: ClusterMemberData) -> _Probe:
     try:
         url = MemberUrl.parse(member["adminURLs"][0], secure=True)
-        if is_remote_loopback_url(url, member["peerURLs"][0]):
+        if _is_remote_loopback_url(url, member["peerURLs"][0]):
             return "unknown", None
-        with closing(make_unverified_connection(url, SECONDS_MAX)) as connection:
+        with closing(_make_unverified_connection(url, SECONDS_MAX)) as connection:
             try:
                 connection.connect()
             except ConnectionRefusedError:
@@ -62,3 +62,24 @@ def _classify_health_reply(connection: http.client.HTTPConnection) -> _Probe:
     except http.client.HTTPException, LookupError, TypeError:
         return "unknown", None
     return "led" if leader else "answers", measure_clock_difference(reply.getheader("date"))
+
+
+def _is_remote_loopback_url(url: MemberUrl, peer_url: str) -> bool:
+    """Return whether a node's admin URL is a loopback address although its peer URL is not. That node may be on another
+    machine, where this node cannot reach its admin API.
+    """
+    return url.address.is_loopback and not MemberUrl.parse(peer_url).address.is_loopback
+
+
+def _make_unverified_connection(url: MemberUrl, seconds: float) -> http.client.HTTPConnection:
+    """Create an HTTP or HTTPS connection to another node's admin API without verifying its TLS certificate. Never send
+    credentials over this connection.
+    """
+    host, port = url.address.host, url.address.port
+    if not url.is_https:
+        return http.client.HTTPConnection(host, port, timeout=seconds)
+    # Skip the verification of the certificate, because nothing secret is sent and the answer can only cause a warning.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    return http.client.HTTPSConnection(host, port, timeout=seconds, context=context)

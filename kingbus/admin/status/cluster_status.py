@@ -85,12 +85,11 @@ class MemberAnswer(replies.Data):
     """The status report that one node sends to another about itself and its connected replicas.
 
     `started` is the node's start as Unix time, and `left_out` counts the replicas that did not fit into the report.
-    Older kingbus versions omit `applied` and `problems`.
     """
 
     started: float
     version: str
-    applied: int | None = None
+    applied: int
     waiting_seconds: float = 0.0
     """For how many seconds the node has known of committed Raft log entries that it has not applied yet."""
     warnings: list[str]
@@ -103,7 +102,7 @@ class MemberAnswer(replies.Data):
     proxies: ProxyReport = ProxyReport()
     peers: Mapping[int, PeerNote] = {}
     shared_keys: Mapping[str, str] = {}
-    """The digests of its values for the keys that must agree. Members up to 0.8.0 send none."""
+    """The digests of its values for the keys that must agree."""
 
     @property
     def may_stand_still(self) -> bool:
@@ -260,7 +259,7 @@ class ClusterStatusCollector:
         reports = {
             schema.member_id_text(member_id): (each.applied, each.waiting_seconds)
             for member_id, each in answers.items()
-            if isinstance(each, MemberAnswer) and each.applied is not None
+            if isinstance(each, MemberAnswer)
         }
         indexes = sorted({applied for applied, _ in reports.values()})
         found = await self._backlogs.measure_backlogs_after(indexes) if len(indexes) > 1 else {}
@@ -311,10 +310,6 @@ class ClusterStatusCollector:
             reply = await self._transport.call(member_id, STATUS_RPC_METHOD, timeout=seconds, repeatable=True)
         except KingbusError as error:
             return self._get_member_exit_reason(member_id) or str(error)
-        if reply.status == 404:
-            text = "an earlier version runs there, which does not report its replicas"
-            old = views.describe_problems([Problem(code=ProblemCode.VERSION_OLD, text=text)])
-            return MemberAnswer(started=0, version="", warnings=[text], problems=old, replicas=[])
         if reply.status != 200:
             return reply.message
         try:
@@ -354,7 +349,7 @@ class ClusterStatusCollector:
                     is_up=report is not None or member.id in status.up,
                     since=schema.time_text(heard if report is None else report.started),
                     problem=answer if isinstance(answer, str) else None,
-                    version=(report.version or None) if report is not None else None,
+                    version=None if report is None else report.version,
                     log_version=(attributes.command_version or None) if attributes else None,
                     applied_index=None if report is None else report.applied,
                     copying=None if report is None else report.copying,

@@ -19,14 +19,13 @@ import trio
 from kingbus.accounts.hosts import InvalidAccountHostError, parse_account_host, split_user_and_host
 from kingbus.accounts.roles import AdminApiRole, highest_role_for_rights, right_required_for_role
 from kingbus.accounts.users import (
-    ALL_RIGHTS,
     REPLICATION,
     allows_native_password,
     build_user_record,
     matches_stored_password,
 )
 from kingbus.admin.api import replies, schema
-from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError, UnavailableError, status_of
+from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError, UnavailableError
 from kingbus.admin.api.member_requests import Forward, unpacked
 from kingbus.admin.common.audit import AuditLogWriter, redact_request_body
 from kingbus.admin.common.operation import (
@@ -52,7 +51,7 @@ from kingbus.admin.users.plan import (
 )
 from kingbus.errors import KingbusError
 from kingbus.inputs.logins import AWS_IAM_LOGIN
-from kingbus.inputs.table_patterns import has_wildcards_or_exclusions, list_widening_patterns
+from kingbus.inputs.table_patterns import list_widening_patterns
 from kingbus.inputs.user_names import mask_password_in_name
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
@@ -66,58 +65,11 @@ from kingbus.texts import format_shell_arguments
 
 CHANGE_USERS_PATH: Final = "/internal/users"
 FIRST_ADMIN_PATH: Final = "/internal/users/first-admin"
-LEGACY_STORE_USER_PATH: Final = "/internal/users/store"
-"""The path of an internal request to store a user, which only nodes that run kingbus 0.2.0 still send."""
 _ACCOUNTS_IN_HINT_MAX: Final = 5
 _GENERATED_PASSWORD_BYTES: Final = 24
 """The random bytes of a generated password. They make 32 characters, the maximum for CHANGE REPLICATION SOURCE TO."""
 
 _log = get_logger("admin")
-
-
-async def send_user_change(forward: Forward, order: dict[str, Any]) -> list[str]:
-    """Send an account change (a `ChangeUsers` body) to the Raft leader, and return the accounts that were skipped, as
-    with IF EXISTS.
-
-    If the leader runs an older kingbus version and rejects unknown fields, the change is resent in an older format
-    where possible.
-    """
-    try:
-        left_out: list[str] = await forward("PUT", CHANGE_USERS_PATH, order)
-    except KingbusError as error:
-        if status_of(error) != 400 or "is_of_files" in order:
-            raise
-        if order.keys() & {"tables", "queries"}:
-            has_wildcards = "has_wildcards" in order
-            what = "* and ! in --tables" if has_wildcards else "--tables and --queries-as"
-            what = "--queries-login" if "has_login_tokens" in order else what
-            what = "a password of more than 4 KiB" if "has_long_password" in order else what
-            raise UnavailableError(f"the leader refuses {what}: {error}", hint="upgrade every member first") from error
-        if "only_rights" in order:
-            return await _send_as_grant_and_revoke(forward, order)
-        # Resend the change without the `caching_sha2_password` digests, which a leader of an older kingbus version
-        # rejects. Without them, the user's first login merely needs a full authentication.
-        users = [_dict_without_keys(user, "sha2_digest") for user in order["users"]]
-        left_out = await forward("PUT", CHANGE_USERS_PATH, {**order, "users": users})
-    return left_out
-
-
-async def _send_as_grant_and_revoke(forward: Forward, order: dict[str, Any]) -> list[str]:
-    """Change a user's rights with separate GRANT and REVOKE requests, because a leader that runs kingbus 0.2.0 cannot
-    replace them in one step.
-
-    GRANT comes first, so that the user never lacks both the old and the new role.
-    """
-    rights, first = order["only_rights"], _dict_without_keys(order, "only_rights")
-    left_out = await send_user_change(forward, first)
-    users = [_dict_without_keys(user, "sha2", "native", "sha2_digest", "discard") for user in order["users"]]
-    for action, named in (("grant", rights), ("revoke", sorted(ALL_RIGHTS - set(rights)))):
-        await send_user_change(forward, {**first, "action": action, "users": users, "rights": named})
-    return left_out
-
-
-def _dict_without_keys(body: Mapping[str, Any], *keys: str) -> dict[str, Any]:
-    return {key: value for key, value in body.items() if key not in keys}
 
 
 def _are_users_dropped(applied: AppliedRaftState, body: Any) -> bool:
@@ -240,22 +192,6 @@ class LeaderUserStore:
             users = list(capture.reencrypt_queries_as_passwords(state.users.values(), secret)) if secret else []
             if users:
                 await propose(self._node, state, Command(user_changes=UserChanges(users=users)))
-
-    @ForwardedLeaderOperation("POST", LEGACY_STORE_USER_PATH)
-    async def store_new(self, body: object) -> str:
-        """Create a user on behalf of a node that runs kingbus 0.2.0. That version sends a protobuf `User` instead of a
-        `ChangeUsers` request.
-        """
-        await self.change_users(build_change_users_request(unpacked(body, User()), is_new=True))
-        return ""
-
-    @ForwardedLeaderOperation("PUT", LEGACY_STORE_USER_PATH)
-    async def store_changed(self, body: object) -> str:
-        """Change an existing user on behalf of a node that runs kingbus 0.2.0. That version sends a protobuf `User`
-        instead of a `ChangeUsers` request.
-        """
-        await self.change_users(build_change_users_request(unpacked(body, User()), is_new=False))
-        return ""
 
 
 def _describe_tables(user: User) -> str:
@@ -474,8 +410,6 @@ class UserOperations:
         the `--queries-as` password with the cluster key.
         """
         fields: dict[str, object] = {"tables": request.tables} if request.tables else {}
-        if has_wildcards_or_exclusions(request.tables or ()):
-            fields["has_wildcards"] = True
         if request.accept_cascades:
             fields["accepts_cascades"] = True
         user = request.queries_as or stored.queries.user
@@ -486,7 +420,7 @@ class UserOperations:
                     hint="name one: --queries-as SOURCE_USER",
                 )
             account = SourceAccount(user=user, login=AWS_IAM_LOGIN, id=secrets.token_bytes(8))
-            fields |= {"queries": capture.encode_source_account(account), "has_login_tokens": True}
+            fields["queries"] = capture.encode_source_account(account)
         elif request.queries_password is not None:
             if stored.queries.login and request.queries_login is None and request.queries_as is None:
                 raise BadRequestError(
@@ -521,7 +455,7 @@ class UserOperations:
         )
 
     async def _send_change_to_leader(self, order: schema.ChangeUsers) -> None:
-        await send_user_change(self._forward, order.model_dump(exclude_defaults=True))
+        await self._forward("PUT", CHANGE_USERS_PATH, order.model_dump(exclude_defaults=True))
 
     def has_admin_named(self, name: str) -> bool:
         """Return whether a user with this name has the role admin, on this node or on another."""

@@ -54,7 +54,7 @@ class SourcePasswordTopic:
             subject, password = password_subject(name), files.passwords.get(source.password_file)
             watcher = channels[name].source_password
             is_news, is_known = watcher.awaits_majority, not watcher.is_comparing
-            # A cluster whose files never change gets no note, and so nothing that an older release cannot read.
+            # A cluster whose files never change gets no note.
             if password and (is_news or subject in noted or (config.apply_changes and is_known)):
                 yield subject, Statement({"user": source.user, "password": password}, is_news=is_news)
 

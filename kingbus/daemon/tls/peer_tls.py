@@ -2,8 +2,8 @@
 
 A member issues and renews its own certificate with a CA derived from the cluster key, a secret that all members share.
 A member that lacks the key encrypts without proving its identity. Until the cluster makes certificates mandatory, any
-server at a member's address is accepted as that member, and older kingbus versions are contacted without TLS. This
-module must not depend on how the key arrives.
+server at a member's address is accepted as that member, and one that has TLS disabled is contacted without it.
+This module must not depend on how the key arrives.
 """
 
 import ssl

@@ -10,7 +10,6 @@ from typing import Final
 from kingbus.api_types import InstanceData, SeenReplicaData
 from kingbus.health import replica_states
 from kingbus.health.checks.finding import Finding, build_finding
-from kingbus.health.checks.warnings import list_self_reported_problems
 from kingbus.health.report import ClusterHealthReport, list_connected_replicas
 from kingbus.health.status_rows import build_member_table_rows, build_replica_display_names, receiver_status_by_channel
 from kingbus.health.summary import (
@@ -232,9 +231,7 @@ def _describe_most_replicas_away(report: ClusterHealthReport) -> str:
     Replicas that a member has left out of its status reply may be connected, so they are not counted as disconnected.
     """
     status = report["cluster_status"]
-    if status is None or any(
-        each["code"] == ProblemCode.VERSION_OLD for _, each in list_self_reported_problems(report)
-    ):
+    if status is None:
         return ""
     missed = list_missed_replicas(status)
     known = len(missed) + len(status["replicas"])

@@ -366,7 +366,7 @@ class DumpStartFinder:
         position as the start if the new source's binlog ends exactly there, and otherwise None.
 
         The relay skipped the new source's file up to that position, because it already had the transactions. The Raft
-        log records the skip a moment later, and never while a cluster member runs an earlier version.
+        log records the skip a moment later.
         """
         file = self._relay.state.find_file_by_name(self._request.file_name)
         if self._reports is None or file is None:

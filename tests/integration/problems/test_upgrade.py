@@ -13,7 +13,7 @@ from tests.support.world import World
 pytestmark = pytest.mark.thorough
 
 
-@drills("versions-differ", "version-old", "not-encrypted", "auth-mixed")
+@drills("versions-differ")
 def test_mixed_versions_are_reported_until_the_upgrade_is_finished(world: World) -> None:
     old = program_of(RELEASES[-1], world.directory / "released")
     cluster = KingbusCluster(world.directory / "cluster", program=old)

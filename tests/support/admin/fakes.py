@@ -555,7 +555,7 @@ class FakeReply:
 class FakeTransport:
     def __init__(self) -> None:
         self.handlers: dict[int, Callable[[int, bytes], Awaitable[bytes]]] = {}
-        self.status: dict[int, Callable[[int, bytes], Awaitable[bytes]] | None] = {}
+        self.status: dict[int, Callable[[int, bytes], Awaitable[bytes]]] = {}
         self.reach: dict[int, Callable[[int, bytes], Awaitable[bytes]]] = {}
         self.calls = 0
         # Asked around each call; it raises what the link to that member does.
@@ -572,10 +572,7 @@ class FakeTransport:
         if method == STATUS_METHOD:
             if target not in self.status:
                 raise PeerUnreachableError("connection refused")
-            handler = self.status[target]
-            if handler is None:  # an earlier version
-                return FakeReply(b"", status=404)
-            return FakeReply(await handler(0, body))
+            return FakeReply(await self.status[target](0, body))
         self.calls += 1
         self.before(target)
         if target not in self.handlers:

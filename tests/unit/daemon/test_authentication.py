@@ -12,7 +12,6 @@ from kingbus.accounts.token_verifiers import make_token_verifier
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.http.access import AccessSettings, AsgiApp
 from kingbus.admin.http.app import create_app
-from kingbus.admin.status.open_members import mixed_auth_warning, probe_auth_requirement
 from kingbus.daemon.authentication import ClusterAuthRequirementTracker
 from kingbus.pb.command_pb2 import Authentication, Command, MemberAttributes, TokenVerifier
 from kingbus.state.authentication import build_auth_announcement, derive_cluster_authentication
@@ -116,13 +115,13 @@ async def test_the_leader_refuses_an_unauthenticated_request_that_a_lagging_memb
 class Members:
     """n1, which requires credentials, and n2 with an empty log, which asks it."""
 
-    def __init__(self, *, has_joined: bool, version: int = 11) -> None:
+    def __init__(self, *, has_joined: bool) -> None:
         self.cluster = Pair().n1.node.cluster
         self.ids = [each.id for each in sorted(self.cluster, key=lambda each: each.name)]
         self.is_up = False
         self.states = [RelayState(), RelayState()]
         for each in self.ids:
-            self.announce(MemberAttributes(member_id=each, command_version=version))
+            self.announce(MemberAttributes(member_id=each))
         self.n1, self.n2 = self._member(0, has_joined=False), self._member(1, has_joined=has_joined)
 
     def announce(self, attributes: MemberAttributes) -> None:
@@ -182,28 +181,3 @@ async def test_new_cluster_refuses_requests_until_members_share_their_auth_setti
     announced = MemberAttributes(member_id=members.ids[0], authentication=members.n1.settings_to_publish())
     members.states[1].apply(9, Command(member_attributes=announced))
     assert (await members.n2.wait_for_required_credentials()).required
-
-
-async def test_cluster_with_partial_authentication_warns_until_all_members_are_upgraded(
-    autojump_clock: object, nursery: trio.Nursery
-) -> None:
-    del autojump_clock
-    members = Members(has_joined=False, version=10)
-    members.is_up = True
-    nursery.start_soon(members.n1.run)
-    await trio.sleep(1)
-    assert members.n1.settings_to_publish() is None
-    (warning,) = map(str, members.n1.problems())
-    assert "no token or account at n2," in warning
-    for each in members.ids:
-        members.announce(MemberAttributes(member_id=each, command_version=11))
-    assert members.n1.settings_to_publish() == Authentication(required=True)
-    assert not list(map(str, members.n1.problems()))
-
-
-def test_warning_appears_only_if_some_members_require_authentication_and_others_do_not() -> None:
-    """The loopback of another machine is not looked for on this one."""
-    hidden = probe_auth_requirement("http://127.0.0.1:1", "http://db2.example:5001")
-    assert "probably n2" in mixed_auth_warning({"n1": "protected", "n2": hidden})
-    assert not mixed_auth_warning({"n1": "open", "n2": hidden})
-    assert not mixed_auth_warning({"n1": "protected", "n2": None})

@@ -102,16 +102,6 @@ def test_status_names_starvation_if_a_member_that_told_of_it_does_not_answer(api
     assert any(line.startswith("! n1: it is starved of CPU time") for line in sections(capsys)[""])
 
 
-def test_status_notes_that_an_older_member_does_not_report_its_replicas(api: RunningApi, capsys: Captured) -> None:
-    """It is up, and it is said that its replicas are missing here."""
-    api.pair.transport.status[api.pair.n1.node.id] = None
-    assert run_cli_command(["status"]) == 0
-    shown = sections(capsys)
-    told = "! n1: an earlier version runs there, which does not report its replicas"
-    assert shown[""][1:] == [told, "  to do: upgrade this member", *TWO_VOTERS]
-    assert shown["MEMBERS"][1].split()[:4] == ["n1", "leader", "up", "-"]
-
-
 def test_status_shows_clock_and_archive_warnings_with_the_members_name(api: RunningApi, capsys: Captured) -> None:
     """A clock that is wrong, and an archive that is not written, with the member's name."""
     n1, n2 = api.pair.n1, api.pair.n2

@@ -8,12 +8,10 @@ import pytest
 import trio
 
 from kingbus.admin.api import schema
-from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.failover.ahead_readers import AheadReaderOperations, LeaderAheadReaders
 from kingbus.binlog.event_types import EventType
 from kingbus.binlog.gtid import GtidSet
-from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import AheadReader, Command, SourceChoice
 from kingbus.replicas.dump.ahead_gate import AheadReaderGate
 from kingbus.replicas.dump.request import DumpRequest
@@ -230,18 +228,13 @@ async def test_the_command_in_the_error_ends_the_refusal(who: dict[str, object],
     assert await scene.connect(request) is None
 
 
-@pytest.mark.parametrize(
-    ("error", "code"), [(UnavailableError("no leader"), 1105), (UnavailableError("old", code=NO_SUCH_OPERATION), 1236)]
-)
-async def test_a_replica_tries_again_until_its_refusal_is_recorded_unless_the_leader_is_too_old(
-    error: KingbusError, code: int, autojump_clock: object
-) -> None:
+async def test_a_replica_tries_again_until_its_refusal_is_recorded(autojump_clock: object) -> None:
     async def forward(*_: object) -> None:
-        raise error
+        raise UnavailableError("no leader")
 
     scene = Scene()
     scene.gate = AheadReaderGate(scene.node.relay, LeaderAheadReaders(forward, scene.catch_up, ""))
-    assert await scene.connect(ahead("gtid", SERVER)) == code
+    assert await scene.connect(ahead("gtid", SERVER)) == 1105
 
 
 async def test_retries_write_nothing_more(autojump_clock: object) -> None:

@@ -131,10 +131,10 @@ groups:
       count by (job) (count by (job, version) (kingbus_build_info)) > 1
       )
       or on (job) max by (job, code) (
-        kingbus_problem{code=~"versions-differ|version-old|not-encrypted|auth-mixed"} > 0
+        kingbus_problem{code=~"versions-differ"} > 0
         unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
       or max by (job, code) (
-        kingbus_problem{code=~"versions-differ|version-old|not-encrypted|auth-mixed"} > 0
+        kingbus_problem{code=~"versions-differ"} > 0
         unless on (job, instance) (kingbus_raft_has_leader == 0 and on (job) kingbus_raft_has_leader == 1))
       and on (job, code) ALERTS{alertname="KingbusVersionsDiffer"}
     for: 1d
@@ -142,11 +142,8 @@ groups:
       severity: info
     annotations:
       summary: '{{ if $labels.code }}{{ $labels.job }}: {{ if eq $labels.code "versions-differ" }}the
-        members run different versions{{ end }}{{ if eq $labels.code "version-old" }}a member''s kingbus
-        version is too old to report its replicas{{ end }}{{ if eq $labels.code "not-encrypted" }}a member
-        is too old for TLS between members{{ end }}{{ if eq $labels.code "auth-mixed" }}only some members
-        require credentials for the admin API, and all will after the upgrade{{ end }}{{ else }}The members
-        of {{ $labels.job }} have run {{ $value }} versions for a day{{ end }}'
+        members run different versions{{ end }}{{ else }}The members of {{ $labels.job }} have run {{
+        $value }} versions for a day{{ end }}'
       description: 'Finish the upgrade: new features wait for the last member.'
   - alert: KingbusConfiguration
     expr: |-
@@ -929,9 +926,8 @@ groups:
       severity: '{{ if eq $labels.severity "warning" }}warning{{ else }}critical{{ end }}'
     annotations:
       summary: '{{ $labels.job }}: {{ if eq $labels.code "archive-clear" }}the members'' logs are encrypted
-        but the binlog archive is not, or a member''s version is too old to encrypt the archive{{ end
-        }}{{ if eq $labels.code "archive-key" }}a member lacks one of the archive''s encryption keys,
-        so it cannot use the files encrypted with that key{{ end }}'
+        but the binlog archive is not{{ end }}{{ if eq $labels.code "archive-key" }}a member lacks one
+        of the archive''s encryption keys, so it cannot use the files encrypted with that key{{ end }}'
       description: '`kingbus doctor` names what is affected, and says what to do.'
   - alert: KingbusArchiveIncomplete
     expr: |-

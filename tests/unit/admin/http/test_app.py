@@ -4,12 +4,14 @@ import json
 import re
 from typing import Any
 
+import httpx
 import pytest
 import trio
 
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.api.schema import AddMember
 from kingbus.admin.http.access import PATHS_WITHOUT_AUTH, REQUEST_BODY_BYTES_MAX, AccessMiddleware, AccessSettings
+from kingbus.admin.http.app import create_app
 from kingbus.binlog.gtid import GtidSet
 from kingbus.node.errors import NotLeaderError
 from kingbus.node.lag import MemberLag
@@ -1000,3 +1002,11 @@ async def test_user_can_be_restricted_to_one_channel_and_the_restriction_removed
         ({"user": "u", "name": "x"}, "no such channel: x"),
     ):
         assert await browser.refused("PUT", "/channels/users", body) == (404, what)
+
+
+async def test_an_unknown_route_or_field_is_refused_with_a_code() -> None:
+    transport = httpx.ASGITransport(app=create_app(Pair().n2.operations, version="1"))  # type: ignore[arg-type]
+    async with httpx.AsyncClient(transport=transport, base_url="http://127.0.0.1") as client:
+        assert (await client.get("/colours")).json()["code"] == "no-such-route"
+        assert (await client.post("/channels", json={"name": "eu", "colour": 1})).json()["code"] == "unknown-field"
+        assert "code" not in (await client.post("/channels", json={})).json()

@@ -55,7 +55,7 @@ class Site:
     def findings(self, *, older: str = "") -> list[Finding]:
         reports = {}
         for name, table in self.tables.items():
-            answer = MemberAnswer(started=0, version="", warnings=[], replicas=[], proxies=table.report())
+            answer = MemberAnswer(started=0, version="", applied=0, warnings=[], replicas=[], proxies=table.report())
             sent = answer.model_dump_json(exclude={"proxies"} if name == older else None)
             assert len(sent) < REPORT_BYTES_MAX
             reports[name] = MemberAnswer.model_validate_json(sent).proxies

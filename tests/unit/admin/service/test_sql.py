@@ -15,8 +15,6 @@ from kingbus.accounts.users import (
     matches_stored_password,
     user_from_stored_record,
 )
-from kingbus.admin.api.errors import BadRequestError
-from kingbus.admin.api.schema import ChangeUsers
 from kingbus.admin.channels.source import CHANGE_SOURCE_PATH
 from kingbus.admin.service.sql import AdminSqlStatementExecutor
 from kingbus.admin.users.changes import CHANGE_USERS_PATH
@@ -451,22 +449,10 @@ async def test_passwords_are_hashed_one_at_a_time(rig: Rig) -> None:
     assert set(rig.state.users) == {"a", "b", "c"}
 
 
-async def test_new_user_gets_a_caching_sha2_digest_only_if_the_leader_supports_it(rig: Rig) -> None:
-    """Then it needs no full login first. An older leader makes the user without."""
+async def test_new_user_gets_a_caching_sha2_digest(rig: Rig) -> None:
+    """Then it needs no full login first."""
     await rig.change("create", "ann", passwords=["long-enough-7"])
     assert user_from_stored_record(rig.state.users["ann"]).sha2_fast_auth_digest is not None
-
-    known = rig.pair.n1.operations.forwarding.known
-    now = known["PUT", CHANGE_USERS_PATH]
-
-    async def before(by: object, request: ChangeUsers) -> object:
-        if any("sha2_digest" in user.model_fields_set for user in request.users):
-            raise BadRequestError("users.0.sha2_digest is not known")
-        return await now.handler_method(by, request)
-
-    known["PUT", CHANGE_USERS_PATH] = replace(now, handler_method=before)
-    await rig.change("create", "bea", passwords=["long-enough-7"])
-    assert user_from_stored_record(rig.state.users["bea"]).sha2_fast_auth_digest is None
 
 
 async def test_if_exists_and_if_not_exists_skip_users_and_report_the_skipped_names(rig: Rig) -> None:
