@@ -44,7 +44,7 @@ def apply_event_batch(state: RelayStateData, changes: CommandResult, meta: Event
     if meta.HasField("file_start"):
         _start_binlog_file(state, changes, meta)
     elif meta.gap_before:
-        _record_skipped_binlog_range(state, changes, meta.start_position)
+        _record_skipped_binlog_range(state, meta.start_position)
     row = build_batch_metadata_row(meta, state.files[-1].ordinal, packet_bytes)
     if packet_bytes >= UNREAD_BYTES_MIN and meta.HasField("first_sequence"):
         add_sendfile_fields(row, meta)
@@ -56,7 +56,6 @@ def apply_event_batch(state: RelayStateData, changes: CommandResult, meta: Event
         file.first_received = file.first_received or meta.received_time
         file.last_received = meta.received_time
     if meta.visible_packets:
-        changes.has_visible_end_moved = True
         advance_visible_end(state, changes.index, meta)
     if meta.HasField("file_start"):
         # Save the relay state at once if binlog files were deleted. After a restart, the saved state may lack newer
@@ -66,7 +65,7 @@ def apply_event_batch(state: RelayStateData, changes: CommandResult, meta: Event
     return ""
 
 
-def apply_skipped_binlog_range(state: RelayStateData, changes: CommandResult, skip: SourceSkip) -> str:
+def apply_skipped_binlog_range(state: RelayStateData, skip: SourceSkip) -> str:
     """Record that the source skipped a range of its binlog, and move the visible end past that range.
 
     This command is used when no event has arrived after the range yet. Returns "" on success, and otherwise the reason
@@ -75,7 +74,7 @@ def apply_skipped_binlog_range(state: RelayStateData, changes: CommandResult, sk
     if reason := find_reason_to_ignore_source_skip(state, skip):
         return reason
     state.next_sequence += 1
-    _record_skipped_binlog_range(state, changes, skip.end_position)
+    _record_skipped_binlog_range(state, skip.end_position)
     return ""
 
 
@@ -145,7 +144,7 @@ def _drop_files_before_gtid_gap(state: RelayStateData, changes: CommandResult) -
     drop_oldest_binlog_files(state, changes, len(state.files) - 1)
 
 
-def _record_skipped_binlog_range(state: RelayStateData, changes: CommandResult, end: int) -> None:
+def _record_skipped_binlog_range(state: RelayStateData, end: int) -> None:
     """Record that the source did not send the current binlog file's events up to position `end`, and let replicas read
     up to that position.
 
@@ -158,7 +157,6 @@ def _record_skipped_binlog_range(state: RelayStateData, changes: CommandResult, 
         row.gaps.add(start=row.end_position, end=end)
     row.end_position = end
     state.visible = replace(state.visible, position=end)
-    changes.has_visible_end_moved = True
 
 
 def _record_batch_transactions(state: RelayStateData, meta: EventBatch, runs: list[GtidRange], row: BatchRow) -> None:

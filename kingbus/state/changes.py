@@ -52,7 +52,6 @@ class CommandResult:
     deleted_batch_indexes: Sequence[int] = ()
     truncated_batch_row: tuple[int, BatchRow] | None = None
     deleted_file_ordinals: list[int] = field(default_factory=list)
-    has_visible_end_moved: bool = False
     checkpoint: bool = False
     should_save_state_soon: bool = False
     removed_channel: Channel | None = None

@@ -111,7 +111,6 @@ def _purge_start_of_active_binlog(state: RelayStateData, changes: CommandResult,
     row.previous_gtids, row.fallen = cut.file.previous_gtids, cut.file.fallen
     if state.visible.index <= cut.index:
         state.visible = replace(state.visible, index=cut.index, packets=0)
-        changes.has_visible_end_moved = True
         if state.open_transaction is None:
             row.last_index = cut.index
     changes.start = row.ordinal, copy_protobuf_message(cut)

@@ -91,7 +91,7 @@ class RelayState(RelayStateData):
             case "event_batch":
                 reason = apply_event_batch(self, changes, command.event_batch, packet_bytes)
             case "source_skip":
-                reason = apply_skipped_binlog_range(self, changes, command.source_skip)
+                reason = apply_skipped_binlog_range(self, command.source_skip)
             case "receiver_session":
                 reason = apply_receiver_session(self, changes, command.receiver_session)
             case "source_settings":
