@@ -27,6 +27,7 @@ from kingbus.existence import regular_file_exists
 from kingbus.inputs.archive_locations import find_gcs_emulator
 from kingbus.inputs.reasons import describe_connection_failure
 from kingbus.log import get_logger
+from kingbus.security.reloaded_files import file_change_stamp
 
 _SCOPES: Final = ("https://www.googleapis.com/auth/devstorage.read_write",)
 _SDK_ERRORS: Final = (GoogleAuthError, OSError, ValueError, TypeError, LookupError, AttributeError)
@@ -69,7 +70,7 @@ class GcsLogin:
         self._file = file
         self._lock = threading.Lock()
         self._credentials: Any = None
-        self._version: tuple[int, ...] = ()
+        self._version: tuple[int, ...] | None = None
         self._reread_at = math.inf
 
     def headers(self) -> dict[str, str]:
@@ -104,7 +105,7 @@ class GcsLogin:
             if self._credentials is None:
                 self._credentials, _ = google.auth.default(scopes=_SCOPES, request=request)
             return
-        version = _file_version(file)
+        version = file_change_stamp(file)
         if self._credentials is not None and version == self._version and time.monotonic() < self._reread_at:
             return
         try:
@@ -152,14 +153,6 @@ def _gcloud_file() -> Path | None:
         if regular_file_exists(file := Path(directory, "application_default_credentials.json")):
             return file
     return None
-
-
-def _file_version(file: Path) -> tuple[int, ...]:
-    try:
-        found = file.stat()
-    except OSError:
-        return ()
-    return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
 
 
 def check_credentials_file(file: Path) -> None:

@@ -52,6 +52,7 @@ from kingbus.net.sockets import start_listening
 from kingbus.node.invitation import invite_disconnected_members
 from kingbus.node.raft_driver import Removed
 from kingbus.storage.errors import DamagedDatabaseError
+from kingbus.tasks import race
 from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
@@ -60,16 +61,6 @@ _log = log.get_logger("daemon")
 # the documentation promises that a node stops within 10 seconds.
 SHUTDOWN_SECONDS_MAX = 8.0
 LEADERSHIP_TRANSFER_SECONDS_MAX = 3.0
-
-
-async def _wait_for_any(*events: trio.Event) -> None:
-    async def wait(event: trio.Event) -> None:
-        await event.wait()
-        nursery.cancel_scope.cancel()
-
-    async with trio.open_nursery() as nursery:
-        for event in events:
-            nursery.start_soon(wait, event)
 
 
 class NodeProcess:
@@ -183,7 +174,7 @@ class NodeProcess:
                 admin=control.endpoints.admin_url,
                 listen=parts.channels.default.server.address,
             )
-            await _wait_for_any(stop.requested, self._reopening.wanted)
+            await race(stop.requested.wait, self._reopening.wanted.wait)
             with trio.move_on_after(SHUTDOWN_SECONDS_MAX) as timeout:
                 await self._shut_down_gracefully(removed=removed is not None)
             if timeout.cancelled_caught:

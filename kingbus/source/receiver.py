@@ -95,6 +95,7 @@ from kingbus.source.stream.pump import ReservedDiskSpaceFullError
 from kingbus.source.yielding import yield_to_promotion
 from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX
 from kingbus.state.hosting import judge_source_hosting
+from kingbus.tasks import race
 from kingbus.texts import add_channel_option_to_commands
 
 _log = log.get_logger("receiver")
@@ -341,14 +342,9 @@ class BinlogReceiver:
 
     async def wait_for_change(self) -> None:
         """Wait until the receiver's status changes, or this leader stores a source record."""
-
-        async def wake_at(event: trio.Event) -> None:
-            await event.wait()
-            nursery.cancel_scope.cancel()
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(wake_at, self.records.stored.next_notification_event())
-            await wake_at(self._status_changed.next_notification_event())
+        await race(
+            self._status_changed.next_notification_event().wait, self.records.stored.next_notification_event().wait
+        )
 
     @property
     def is_suspended(self) -> bool:

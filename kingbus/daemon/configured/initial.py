@@ -80,43 +80,31 @@ def channel_settings(options: NodeOptions, name: str) -> ChannelSettings:
 
     Named channels are configured under the key `channels`.
     """
-    config, credentials = options.config, options.credentials
-    if not name:
-        source, server = config.source, config.server
-        return ChannelSettings(
-            source=to_stored_source_config(source, config.source_tls_options(source)),
-            source_password=credentials.source_password,
-            source_password_origin=_password_file_or_variable_name(source, SOURCE_PASSWORD_ENV_VARIABLE),
-            source_password_file=_password_file_or_variable_name(source),
-            applies_changes=config.apply_changes,
-            listen_address=server.addr if server is not None else None,
-            advertised_address=server.advertise if server is not None else None,
-            listener_user=server.user if server is not None else "",
-            replica_login_password=credentials.server_password,
-            server_password_origin=_password_file_or_variable_name(server, SERVER_PASSWORD_ENV_VARIABLE),
-            overrides_stored_settings=options.is_standalone,
-            names_mode=source is not None and "mode" in source.model_fields_set,
-            names_listen_address=options.names_listen_address,
-        )
-    section = next((each for each in config.channels if each.name == name), None)
+    config, is_default = options.config, not name
     advertise = config.server.advertise if config.server is not None else None
-    if advertise is not None:
+    if advertise is not None and not is_default:
         advertise = replace(advertise, port=0)
+    section = config if is_default else next((each for each in config.channels if each.name == name), None)
     if section is None:
         return ChannelSettings(advertised_address=advertise)
+    source, server = section.source, section.server
+    credentials = options.credentials if is_default else options.credentials.channels[name]
     return ChannelSettings(
         channel=name,
-        config_key_prefix=f"channels.{name}.",
-        source=to_stored_source_config(section.source, config.source_tls_options(section.source)),
-        source_password=credentials.channels[name].source_password,
-        source_password_origin=_password_file_or_variable_name(section.source),
-        source_password_file=_password_file_or_variable_name(section.source),
+        config_key_prefix=name and f"channels.{name}.",
+        source=to_stored_source_config(source, config.source_tls_options(source)),
+        source_password=credentials.source_password,
+        source_password_origin=_password_file_or_variable_name(source, "" if name else SOURCE_PASSWORD_ENV_VARIABLE),
+        source_password_file=_password_file_or_variable_name(source),
         applies_changes=config.apply_changes,
-        listen_address=section.server.addr if section.server is not None else None,
-        advertised_address=(section.server.advertise if section.server is not None else None) or advertise,
-        listener_user=section.server.user if section.server is not None else "",
-        replica_login_password=credentials.channels[name].server_password,
-        server_password_origin=_password_file_or_variable_name(section.server),
+        listen_address=server.addr if server is not None else None,
+        advertised_address=(server.advertise if server is not None else None) or advertise,
+        listener_user=server.user if server is not None else "",
+        replica_login_password=credentials.server_password,
+        server_password_origin=_password_file_or_variable_name(server, "" if name else SERVER_PASSWORD_ENV_VARIABLE),
+        overrides_stored_settings=is_default and options.is_standalone,
+        names_mode=source is not None and "mode" in source.model_fields_set,
+        names_listen_address=options.names_listen_address,
     )
 
 
@@ -335,8 +323,7 @@ class ConfiguredChannelCreator:
         """On the leader, create each replication channel that is in the configuration file but has never been in the
         Raft log.
 
-        On every node, also delete the password digests of removed channels. Raises a KingbusError while any member's
-        version does not support channels.
+        On every node, also delete the password digests of removed channels.
         """
         removed = frozenset(self._removed_channel_names)
         if removed != self._forgotten:
