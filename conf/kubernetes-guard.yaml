@@ -49,8 +49,6 @@ spec:
             - {name: guard-password, mountPath: /run/secrets/guard, readOnly: true}
             - {name: guard-token, mountPath: /run/secrets/admin, readOnly: true}
       volumes:
-        # Releases up to 0.8.0 had this emptyDir, which makes `kubectl drain` refuse.
-        - {name: guard-files, $patch: delete}
         - name: guard-password
           secret: {secretName: guard, defaultMode: 0440}
         - name: guard-token

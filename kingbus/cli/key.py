@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kingbus.api_types import RotatedKeyData
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
@@ -36,22 +35,13 @@ def warn_of_clients(clients: list[str] | None) -> None:
         print_stderr(f"before the next rotation, issue new certificates to {', '.join(clients)}")
 
 
-def _wait_for_members_to_use_new_key(api: AdminClient, changed: RotatedKeyData, seconds: float) -> list[str]:
+def _wait_for_members_to_use_new_key(api: AdminClient, seconds: float) -> list[str]:
     """After `kingbus key rotate`, wait up to `seconds` until all members have the new cluster key and the old key is
     retired. Return the names of the members that are still pending, or an empty list.
     """
-    from kingbus.admin.api.client import AdminApiError
-
     deadline = time.monotonic() + seconds
     while True:
-        try:
-            status = api.get_cluster_key()
-        except AdminApiError as error:
-            if error.status != 404:
-                raise
-            # Nodes of kingbus 0.2.0 cannot report the progress of a key rotation (HTTP 404). Return the pending members
-            # from the reply to the rotation request instead.
-            return list(changed["waits_for"])
+        status = api.get_cluster_key()
         if status["former_key_id"] is None:
             return []
         if time.monotonic() >= deadline:
@@ -77,7 +67,7 @@ def rotate_key(
                 "then run `kingbus ca rotate`: until then, whoever has the former key can issue "
                 "certificates for clients"
             )
-        changed["waits_for"] = _wait_for_members_to_use_new_key(api, changed, seconds)
+        changed["waits_for"] = _wait_for_members_to_use_new_key(api, seconds)
     if as_json:
         show_json(changed)
     if changed["waits_for"]:

@@ -115,21 +115,12 @@ def _confirm_ca_and_build_tls_settings(url: str, tls: ClientTls, fingerprint: st
     open_tls = replace(tls, verifies=False)
     with AdminClient(url, tls=open_tls) as api:
         reply = api.get_authority()
-    each_first = (
-        next(_parse_ec_certificates(each)) for each in (reply["certificate"], *_former_ca_certificates(reply))
-    )
+    each_first = (next(_parse_ec_certificates(each)) for each in (reply["certificate"], *reply["former"]))
     known = dict(each_first)
     found = _confirm_fingerprint(url, list(known), fingerprint)
     tls = replace(tls, authorities=known[found], origin="the certificate authority with the confirmed fingerprint")
     with AdminClient(url, tls=tls) as api:
         return _add_cluster_ca_to_trusted(tls, api.get_authority())
-
-
-def _former_ca_certificates(reply: AuthorityData) -> list[str]:
-    """Return the CA certificates that the cluster used before a rotation, from the reply of `GET /authority`. Older
-    kingbus versions report none.
-    """
-    return list(reply.get("former", ()))
 
 
 def _add_cluster_ca_to_trusted(tls: ClientTls, reply: AuthorityData) -> ClientTls:
@@ -140,7 +131,7 @@ def _add_cluster_ca_to_trusted(tls: ClientTls, reply: AuthorityData) -> ClientTl
     now on. Otherwise add the cluster's CA to them. TLS settings that name no CA are returned unchanged.
     """
     known = {fingerprint for fingerprint, _ in _parse_ec_certificates(tls.authorities)}
-    own = {fingerprint for fingerprint, _ in _parse_ec_certificates("".join(_former_ca_certificates(reply)))}
+    own = {fingerprint for fingerprint, _ in _parse_ec_certificates("".join(reply["former"]))}
     if not known:
         return tls
     if known.isdisjoint({reply["fingerprint"], *own}):

@@ -66,9 +66,9 @@ WATCH_INTERVAL_SECONDS = 2.0
 CLEAR_SCREEN_SEQUENCE = "\x1b[H\x1b[2J"
 
 _HTTP_FORBIDDEN = 403
-_IGNORED_HTTP_ERROR_STATUSES = {_HTTP_FORBIDDEN, 404, 405}
+_IGNORED_HTTP_ERROR_STATUSES = {_HTTP_FORBIDDEN, 404}
 """The HTTP statuses that `kingbus status` does not report as a problem when it fetches optional details: 403 if the
-account lacks the privilege, and 404 or 405 if the node is too old for the request or a channel was just removed.
+account lacks the privilege, and 404 if a channel was just removed.
 """
 _CERTIFICATE_COLUMNS = {"use": "USE", "expires": "EXPIRES", "file": "FILE", "problem": "PROBLEM"}
 

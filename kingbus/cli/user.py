@@ -239,9 +239,7 @@ def _describe_account(account: NewUserData, to: Path | None) -> str:
 
 
 def _add_host_to_request(body: CreateUser | ChangeUser | NameUser, host: str) -> None:
-    """Add the account's `host` to the admin API request only if --host was given, because nodes of kingbus 0.2.0 reject
-    that field.
-    """
+    """Add the account's `host` to the admin API request only if --host was given."""
     if host:
         body["host"] = host
 

@@ -13,8 +13,7 @@ NO_FAULT_TOLERANCE_TEXT: Final = "one more failure stops the cluster"
 class RaftQuorumStatus:
     """Counts the cluster members that are up, and determines whether they form a Raft majority with a leader.
 
-    If the reporting node is too old to say which members are up, all count as up. The `silent` members are connected
-    but do not answer requests, so they do not count towards fault tolerance.
+    The `silent` members are connected but do not answer requests, so they do not count towards fault tolerance.
     """
 
     def __init__(self, members: Sequence[ClusterMemberData], silent: Collection[str] = ()) -> None:

@@ -57,9 +57,7 @@ class ClusterHealthReport(TypedDict):
     source: SourceStatus
     channels: list[ChannelData]
     cluster_status: ClusterStatusData | None
-    """The admin API's cluster-wide status of all members and replicas. None if that request failed, or if the queried
-    node's kingbus version is too old to support it.
-    """
+    """The admin API's cluster-wide status of all members and replicas. None if that request failed."""
     failed: dict[str, str]
     """The error message of each admin API request that failed, by request path."""
     named_sources: dict[str, SourceStatus]

@@ -7,7 +7,7 @@ guards (`kingbus source guard`) running. An answer is `ok` only with evidence; a
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, Literal, TypeAlias, TypedDict, get_args
 
-from kingbus.api_types import InstanceData, SyncerStatusData
+from kingbus.api_types import FailoverReadinessData, InstanceData, SyncerStatusData
 from kingbus.health.checks.finding import LISTED_NAMES_MAX, Finding
 from kingbus.health.quorum import RaftQuorumStatus
 from kingbus.health.report import ClusterHealthReport, get_receiver_error_code, list_connected_replicas
@@ -112,9 +112,9 @@ def summarize_channels(
     Only the leader knows these servers, so a channel is left out if its status could not be fetched from the leader.
     """
     return [
-        _summarize_channel(report, channel, source, findings, now)
+        _summarize_channel(report, channel, source, failover, findings, now)
         for channel, source in receiver_status_by_channel(report).items()
-        if _has_guards_or_known_replicas(source)
+        if (failover := source.get("failover")) and _has_guards_or_known_replicas(source)
     ]
 
 
@@ -134,14 +134,19 @@ def _has_guards_or_known_replicas(source: SyncerStatusData) -> bool:
 
 
 def _summarize_channel(
-    report: ClusterHealthReport, channel: str, source: SyncerStatusData, findings: Sequence[Finding], now: float
+    report: ClusterHealthReport,
+    channel: str,
+    source: SyncerStatusData,
+    failover: FailoverReadinessData,
+    findings: Sequence[Finding],
+    now: float,
 ) -> ChannelServersSummary:
     site: ChannelServersSummary = {
         "channel": channel,
         "primary": _describe_primary(source),
         "commits": _describe_commit_safety(source),
-        "successor": _describe_failover_candidate(source, channel),
-        "guards": _describe_running_guards(source),
+        "successor": _describe_failover_candidate(source, failover, channel),
+        "guards": _describe_running_guards(source, failover),
         "instances": [],
         "guard_rows": _build_guard_rows(source),
         "recent_failover": _describe_recent_failover(source, now),
@@ -297,17 +302,14 @@ def _candidate_chosen_by_guards(source: SyncerStatusData) -> str | None:
     return None if is_ruled_out else named
 
 
-def _describe_failover_candidate(source: SyncerStatusData, channel: str) -> StatusSummaryLine:
+def _describe_failover_candidate(
+    source: SyncerStatusData, failover: FailoverReadinessData, channel: str
+) -> StatusSummaryLine:
     """Return the "Automatic failover" line of `kingbus status`, which names the replica that would replace a dead
     source.
 
     The line shows the guards' own choice, because ranking the replicas again here could give a different result.
     """
-    failover = source.get("failover")
-    if not failover:
-        return _make_summary_line(
-            "unknown: the leader's kingbus version is too old to report failover readiness", "warning"
-        )
     if failover["candidate"] != _candidate_chosen_by_guards(source):
         return _make_summary_line(f"unknown: {failover['candidate']} has just become unfit for promotion", "warning")
     text = describe_failover_readiness(failover)
@@ -316,10 +318,7 @@ def _describe_failover_candidate(source: SyncerStatusData, channel: str) -> Stat
     return _make_summary_line(text, "ok" if failover["candidate"] else "warning")
 
 
-def _describe_running_guards(source: SyncerStatusData) -> StatusSummaryLine:
-    failover = source.get("failover")
-    if not failover:
-        return _make_summary_line("unknown: the leader's kingbus version is too old to report the guards", "warning")
+def _describe_running_guards(source: SyncerStatusData, failover: FailoverReadinessData) -> StatusSummaryLine:
     if names := failover["guards"]:
         more = f" and {len(names) - LISTED_NAMES_MAX} more" if len(names) > LISTED_NAMES_MAX else ""
         return _make_summary_line(f"{len(names)} running: {', '.join(names[:LISTED_NAMES_MAX])}{more}", "ok")

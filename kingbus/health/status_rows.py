@@ -121,9 +121,7 @@ def format_failover_readiness_lines(report: ClusterHealthReport, *, answered: Co
 
 
 def format_log_retention_lines(report: ClusterHealthReport, now: float) -> Iterator[str]:
-    """Yield a line for each channel that says how old its oldest stored binlog file is. Nodes of older versions do not
-    report that age, and yield no line.
-    """
+    """Yield a line for each channel that says how old its oldest stored binlog file is."""
     for channel in report["channels"]:
         if since := channel.get("first_time"):
             name = f" of channel {channel['name']}" if channel["name"] else ""

@@ -16,10 +16,8 @@ def get_problem_kind(code: str) -> ProblemKind:
 
 
 def is_managed(source: SyncerStatusData) -> bool:
-    """Return whether the advice must fit a provider's server. A leader of an older release shows only the signs."""
-    if hosting := source.get("hosting"):
-        return hosting != Hosting.OWN
-    return identify_source_provider(source) is not None
+    """Return whether the advice must fit a provider's server."""
+    return source["hosting"] != Hosting.OWN
 
 
 def identify_source_provider(source: SyncerStatusData) -> Provider | None:

@@ -8,7 +8,6 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import SyncerStatusData
 from kingbus.errors import KingbusError
 from kingbus.procedures.member import ClusterConnection
-from kingbus.procedures.shared.recorded_servers import fetch_recorded_rows
 from kingbus.procedures.shared.relay import get_source_address, is_relay_source
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import DatabaseServerFacts
@@ -21,7 +20,7 @@ from kingbus.texts import format_promotion_command, quote_shell_word
 
 
 def fetch_recorded_servers(member: ClusterConnection, channel: str) -> list[DatabaseInstance]:
-    return [DatabaseInstance.from_api_row(each) for each in fetch_recorded_rows(member, channel)]
+    return [DatabaseInstance.from_api_row(each) for each in member.api.get_instances(channel=channel, compare=False)]
 
 
 def fetch_instance_by_address(member: ClusterConnection, channel: str, address: str) -> DatabaseInstance:
@@ -108,9 +107,8 @@ def check_new_replica_can_join(
     # the end, after the server has been reconfigured.
     if not status.get("keeps_instances"):
         raise KingbusError(
-            f"{address} cannot be recorded as a replica: the relay has not replicated from a "
-            "source yet, or a cluster member runs a kingbus version that is too old",
-            hint="kingbus cluster upgrade-check",
+            f"{address} cannot be recorded as a replica: the relay has not replicated from a source yet",
+            hint="kingbus source status",
         )
 
 

@@ -18,7 +18,6 @@ from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.semi_sync_trial import register_settings_rollback, verify_relay_ack_releases_commit
 from kingbus.procedures.shared import rights, statements
 from kingbus.procedures.shared.plugin import install_semi_sync_plugin
-from kingbus.procedures.shared.recorded_servers import fetch_recorded_rows
 from kingbus.procedures.shared.relay import get_source_address, is_commit_safety_unrecorded
 from kingbus.procedures.shared.reserved_grant import (
     describe_unchecked_server,
@@ -99,13 +98,6 @@ def enable_semi_sync_replication(
     before = status()
     if before["status"] == "stopped":
         raise KingbusError("the receiver is stopped, so commits would wait", hint="kingbus source start")
-    # Refuse if the cluster's leader runs an older kingbus version whose status lacks `commits_are_safe`, because this
-    # command would wait for that field in vain.
-    if "commits_are_safe" not in before:
-        raise KingbusError(
-            "enabling semi-sync needs a later version of kingbus than the leader runs",
-            hint="upgrade every member first",
-        )
     others = _list_possible_sources(member, channel, before)
     with closing(account.create_server_connection(get_source_address(before))) as server:
         state = look(server)
@@ -170,7 +162,7 @@ def _list_possible_sources(member: ClusterConnection, channel: str, status: Sync
     """List the candidates, and the other servers among the source's configured addresses."""
     return [
         row
-        for row in fetch_recorded_rows(member, channel)
+        for row in member.api.get_instances(channel=channel, compare=False)
         if row["role"] not in {ROLE_SOURCE, ROLE_SEEDING}
         and (row["may_promote"] or row["address"] in status["mysql_addrs"])
     ]

@@ -47,10 +47,6 @@ _LOGIN_HANGS_HINT: Final = (
     "if MySQL is up, a waiting CREATE USER or GRANT may block all logins: kill -9 the server, start it, and repeat "
     "this. Or switch semi-sync off in a session that is still open, which confirms the waiting commits"
 )
-_RELAY_STILL_SEMI_SYNC_NOTE: Final = (
-    "the relay still asks for semi-sync, because an older leader cannot switch it while it pulls. "
-    "Commits do not wait. Repeat this after the upgrade"
-)
 
 
 class _RelayNotUpdatedError(KingbusError):
@@ -122,7 +118,7 @@ def disable_semi_sync_replication(
             raise KingbusError(why, hint=rejoin)
     was_on = status["semi_sync"] or (state.semi_sync is not None and state.semi_sync.is_enabled)
     if was_on and is_relay_source(status, state):
-        # Without this report, which older members refuse, the leader still tells what it sees.
+        # Without this report, the leader still tells what it sees.
         with suppress(AdminApiError):
             member.api.post_events_semi_sync_off(
                 {"address": get_source_address(status), "commits_hung": is_stuck},
@@ -132,8 +128,6 @@ def disable_semi_sync_replication(
     is_held = any(each["code"] == ProblemCode.FOUNDER_UNHEARD for each in status.get("problems", ()))
     if (status["semi_sync"] or is_held) and is_relay_source(status, state):
         try:
-            if "keeps_promotions" not in status and _disable_relay_semi_sync(member, channel):
-                return [*notes, _RELAY_STILL_SEMI_SYNC_NOTE]
             poll_until_semi_sync_ready(member, lambda: _disable_relay_semi_sync(member, channel), report)
         except _RelayNotUpdatedError as error:
             return [*notes, _relay_not_updated_note(error)]
@@ -227,8 +221,8 @@ def _relay_not_updated_note(error: KingbusError) -> str:
         f"the relay does not answer this command ({error}). Semi-sync is off at the source, but the cluster may still "
         "assume that the relay has every confirmed commit. Repeat this command while the relay is up, so that the "
         "cluster learns of the change. Until then, a failover can lose commits. Guards that are watching the source "
-        "now will start no failover. Any other guard may start one in two cases: if that guard runs kingbus 0.5.0 or "
-        "older, or if the relay is running and is only cut off from the source"
+        "now will start no failover. Any other guard may start one if the relay is running and is only cut off from "
+        "the source"
     )
 
 

@@ -480,10 +480,8 @@ class GuardViewData(Data):
     """Seconds since the relay cluster's last outage ended. An outage is a long time without a Raft leader, or the time
     before the leader's process started.
     """
-    is_checked_since_outage: bool | None = None
-    """Whether a leader has checked at the source, since that outage, that its record of safe commits is right. A leader
-    that runs kingbus 0.5.0 does not send this field.
-    """
+    is_checked_since_outage: bool
+    """Whether a leader has checked at the source, since that outage, that its record of safe commits is right."""
     keeps_failures: bool = False
     """Whether the cluster can record what guards have left undone."""
     failures: dict[str, list[str]] = {}
@@ -494,8 +492,8 @@ class GuardViewData(Data):
     """The addresses for replicas of the members that are being removed."""
     removed_listeners: list[str] = []
     """The same of removed members, unless a present member has the address."""
-    approved: list[str] | None = None
-    """The server addresses at which guards may log in. A leader that runs kingbus 0.4.0 does not send this field."""
+    approved: list[str]
+    """The server addresses at which guards may log in."""
 
 
 class SyncerStatusData(Data):

@@ -824,11 +824,11 @@ class GuardReport(OfChannel):
     candidate: Annotated[str, Field(max_length=300)] = ""
     obstacle: Annotated[str, Field(max_length=4000)] = ""
     obstacle_kind: Annotated[str, Field(max_length=100)] = ""
-    """A code for `obstacle`. Members before 0.7.0 refuse this field and the next two."""
+    """A code for `obstacle`."""
     obstacle_seconds: Annotated[int, Field(ge=0, lt=10**10)] = 0
     obstacle_cause: Annotated[str, Field(max_length=4000)] = ""
     secrets_revision: Annotated[int, Field(ge=0, lt=10**18)] = 0
-    """The revision in the guard's password and token files. Members before 0.7.0 refuse it too."""
+    """The revision in the guard's password and token files."""
     is_leaving: bool = False
     facts: Annotated[dict[str, dict[str, Any] | None], Field(max_length=256)] = {}
     """The state that the guard has just read from each database server, by address, or null for a server that did not

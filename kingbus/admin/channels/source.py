@@ -179,7 +179,7 @@ class SourceOperations:
             relay=log,
             receiver=receiver,
             reach=self.reach,
-            evidence=PromotionObservations(relay=log, receiver=receiver, watch=self.watch, clock=clock),
+            evidence=PromotionObservations(relay=log, receiver=receiver, clock=clock),
             doubt_commits=lambda: self.status.doubt_commits(),  # noqa: PLW0108 - `status` is made below
         )
         self.reviews = ReviewOperations(relay=log, records=receiver.records)

@@ -139,8 +139,7 @@ class GuardOperations:
             **describe_obstacle(self._why_failover_is_impossible()),
             promotion=views.describe_promotion(last) if last.id else None,
             seconds_since_failover=max(0, int(self._clock()) - failed_over_at) if failed_over_at else None,
-            # During maintenance, list no former sources to turn into replicas. A guard of kingbus 0.3.0 does not know
-            # maintenance mode, but outside a promotion it changes only the servers in this list.
+            # During maintenance, list no former sources to turn into replicas.
             awaiting_rejoin=[] if is_paused else list_former_sources_to_rejoin(choice),
             is_guarded=choice.is_guarded,
             tls_source=get_tls_source(self._relay.state.source, self._relay.state.source_config),

@@ -11,14 +11,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.admin.api import schema
-from kingbus.admin.failover.instance_watch import DatabaseServerMonitor
 from kingbus.admin.failover.reach import SourceReachability
 from kingbus.pb.command_pb2 import Promotion
 from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.source.choice.reasons import explain_candidate_choice
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.instances import ROLE_SOURCE
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLED_OFF, PROMOTION_DONE
 
 REMEMBERED_PROMOTIONS_MAX: Final = 8
@@ -53,10 +50,6 @@ class ObservedPromotion:
     old_source_fenced_at: float = 0.0
     ended_at: float = 0.0
     guard_candidate_reasons: Sequence[str] = ()
-    leader_candidate_reasons: Sequence[str] = ()
-    """The Raft leader's own explanation of why this replica was chosen as the new source. The event journal shows it if
-    the guard is too old (kingbus 0.4.0) to send an explanation.
-    """
 
 
 class PromotionObservations:
@@ -64,18 +57,10 @@ class PromotionObservations:
     journal. No method blocks.
     """
 
-    def __init__(
-        self,
-        *,
-        relay: ChannelBinlogReader,
-        receiver: BinlogReceiver,
-        watch: DatabaseServerMonitor,
-        clock: Callable[[], float],
-    ) -> None:
+    def __init__(self, *, relay: ChannelBinlogReader, receiver: BinlogReceiver, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._relay = relay
         self._receiver = receiver
-        self._watch = watch
         self._promotions: deque[ObservedPromotion] = deque(maxlen=REMEMBERED_PROMOTIONS_MAX)
         self._explanations: deque[tuple[float, schema.ExplainChoice]] = deque(maxlen=REMEMBERED_PROMOTIONS_MAX)
         self._heard = "", 0.0
@@ -108,8 +93,8 @@ class PromotionObservations:
         return self._promotions
 
     def record_promotion_start(self, record: Promotion, reach: SourceReachability | None, *, is_lost: bool) -> None:
-        """Remember that a replica's promotion has begun, why the old source was considered dead, and why the replica
-        was chosen. `is_lost` means that the requesting client cannot reach the old source.
+        """Remember that a replica's promotion has begun, and why the old source was considered dead. `is_lost` means
+        that the requesting client cannot reach the old source.
         """
         self._record_source_last_alive_time()
         found = self._get_observed_promotion(record)
@@ -120,10 +105,6 @@ class PromotionObservations:
             found.source_loss_reason = f"it {reach.lacks}" if reach.lacks else _SOURCE_UNREACHABLE_TEXT
         elif is_lost and not found.source_loss_reason:
             found.source_loss_reason = "it does not answer the operator's command"
-        if record.by_guard:
-            entries = [each for each in self._receiver.records.list_recorded_servers() if each.role != ROLE_SOURCE]
-            judgements = map(self._watch.assess_promotability, entries)
-            found.leader_candidate_reasons = explain_candidate_choice(record.candidate, judgements, {})
 
     def record_promotion_timing(self, record: Promotion, request: schema.AdvancePromotion) -> None:
         """Remember when a promotion made the old source read-only, or when the promotion ended, so that the event

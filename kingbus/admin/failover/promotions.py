@@ -37,8 +37,7 @@ allows for one round of login attempts to a frozen source.
 STUCK_PROMOTION_GRACE_SECONDS: Final = 2
 PRIMARY_PROBE_WAIT_SECONDS: Final = 1.0
 WRITABILITY_UNKNOWN_TEXT: Final = "may or may not take writes"
-"""The reason that the leader gives other nodes when it does not know whether the source accepts writes. It must not be
-empty, because nodes of kingbus 0.3.0 would take that as "writable" and answer a load balancer's check with 200.
+"""The reason that the leader gives other nodes when it does not know whether the source accepts writes.
 """
 
 

@@ -19,7 +19,7 @@ _NO_GUARD_RUNNING_TEXT: Final = "no guard runs (`kingbus source guard --as USER`
 FIRST_REPORT_SECONDS_MAX: Final = 10.0
 """How long a guard may need to give up on a dead leader and report to the new one."""
 SILENT_PROMOTION_SECONDS_MAX: Final = 30.0
-"""How long a promotion excuses silence. Older guards do not report while they promote."""
+"""How long a promotion excuses silence."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,7 +96,7 @@ def combine_reports(
         return "", obstacle
     current = [each for each in reports if each.source == source]
     for each in current:
-        # A guard of 0.5.0 names a candidate even if its login at the source fails.
+        # A guard that last heard of a lost source names a candidate although its login there fails.
         if each.candidate and (contact.is_lost or each.facts.get(source, {}) is not None):
             return each.candidate, None
     if not current:

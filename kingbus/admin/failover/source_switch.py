@@ -125,7 +125,7 @@ class SourceFailover:
         `request.to` is set, check only that server.
         """
         if request.to and request.to == self._receiver.get_session_state().hung_source:
-            # An older guard replaces only a source that the relay does not reach.
+            # It may still answer a login, but cannot commit.
             return [PromotionAssessment(address=request.to, verdict="unreachable", reason="its disk hangs")]
         context = _build_failover_context(request)
         if request.planned:

@@ -277,10 +277,6 @@ def _candidate_choice_reasons(found: ObservedPromotion) -> Sequence[str]:
         return [f"{record.candidate} is chosen by an operator as the new source"]
     if found.guard_candidate_reasons:
         return found.guard_candidate_reasons
-    if found.leader_candidate_reasons:
-        return [
-            f"{each} (as the leader judges it; the guard gave no reasons)" for each in found.leader_candidate_reasons
-        ]
     return [f"the new source {record.candidate} is chosen for reasons that only the guard's output shows"]
 
 

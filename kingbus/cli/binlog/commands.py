@@ -168,8 +168,8 @@ def _warn_of_replicas_needing_files(api: AdminClient, channel: str, until: Purge
         if not error.status:
             raise
         if error.status != 503:
-            # Skip the warning about replicas that need the purged files. Either the node is too old for
-            # `GET /binlog/purge`, or the purge request itself will fail with the same error.
+            # Skip the warning about replicas that need the purged files. The purge request itself will fail with the
+            # same error.
             return False
         print_stderr(f"kingbus: warning: replicas may still need these files: {error}")
         return True

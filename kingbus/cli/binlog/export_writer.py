@@ -9,7 +9,6 @@ the bytes come from, or on how progress is shown.
 import json
 import os
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol
@@ -238,10 +237,6 @@ class _FileExporter:
 
     def _write(self, present: int) -> None:
         with open(self._partial, "r+b" if present else "wb", opener=open_with_mode_0640) as opened:
-            # Restrict the exported file to mode 0640, because an older kingbus version may have created it with wider
-            # permissions. Ignore errors, because some file systems do not support permissions.
-            with suppress(OSError):
-                os.fchmod(opened.fileno(), os.fstat(opened.fileno()).st_mode & 0o640)
             opened.truncate(present)
             opened.seek(present)
             self._copy_from_offset(opened, present)

@@ -126,10 +126,6 @@ def find(
             with create_admin_client(admin, token_file) as api:
                 last = _search_binlog_via_admin_api(api, channel, given, most, take)
                 primary = _ask_for_source_address(api, channel) if transactions else ""
-    if any(each["rows"] is not None and each["rows"] < (min_rows or 0) for each in transactions):
-        raise KingbusError(
-            "the node is too old for --min-rows", hint="Upgrade the node, or name a newer node with --admin."
-        )
     if as_json:
         show_json(transactions)
     else:
@@ -219,8 +215,7 @@ def _print_transactions(transactions: list[dict[str, Any]]) -> None:
     )
     if not any(each.get("connection") for each in transactions):
         columns = {name: title for name, title in columns.items() if name != "connection"}
-    # Show the XA column only if an XA transaction was found. Nodes of older kingbus versions do not send the `xa` field
-    # at all.
+    # Show the XA column only if an XA transaction was found.
     if any(each.get("xa") for each in transactions):
         columns = {**columns, "xa": "XA"}
         columns["statement"] = columns.pop("statement")

@@ -3,13 +3,11 @@
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import typer
 
 from kingbus import __version__
-from kingbus.api_types import ClusterMemberData, MemberStatusData
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.outcomes import ExitCode
@@ -43,8 +41,7 @@ def upgrade_check(
 
     members = _fetch_member_states(admin, token_file)
     if len({each.applied_index for each in members} - {None}) > 1:
-        # The members' applied Raft indexes differ. Sample again after a pause to find the members that really lag,
-        # because older kingbus versions do not report their lag in seconds.
+        # The members' applied Raft indexes differ. Sample again after a pause to find the members that really lag.
         time.sleep(CAUGHT_UP_LAG_THRESHOLD_SECONDS)
         members = mark_lagging_members(members, _fetch_member_states(admin, token_file))
     has_leader = any(each.role == "leader" for each in members)
@@ -70,26 +67,11 @@ def upgrade_check(
 
 
 def _fetch_member_states(admin: str, token_file: Path | None) -> list[MemberUpgradeState]:
-    """Fetch each cluster member's role, version and applied Raft index.
-
-    The data comes from the node at `admin`. If that node does not report a member's applied index, the member is asked
-    directly.
-    """
+    """Fetch each cluster member's role, version and applied Raft index."""
     with create_admin_client(admin, token_file) as api:
         known = api.get_cluster()
-        statuses: dict[str, MemberStatusData] = {}
-        # Ignore a failure, because nodes of kingbus 0.1.0 do not have the cluster status request; the members are then
-        # asked individually.
-        with suppress(KingbusError):
-            statuses = {each["Id"]: each for each in api.get_cluster_status()["members"]}
-    found = []
-    for member in known:
-        status = statuses.get(member["Id"])
-        applied = status.get("applied_index") if status else None
-        if applied is None and not (status and status["problem"]):
-            applied = _fetch_applied_index(member, token_file, via=admin)
-        found.append(replace(describe_member(member, status), applied_index=applied))
-    return found
+        statuses = {each["Id"]: each for each in api.get_cluster_status()["members"]}
+    return [describe_member(member, statuses.get(member["Id"])) for member in known]
 
 
 def _find_source_login_refusal(admin: str, token_file: Path | None) -> tuple[str, str] | None:
@@ -97,28 +79,13 @@ def _find_source_login_refusal(admin: str, token_file: Path | None) -> tuple[str
     for example because its password has changed, return (problem, advice); otherwise return None.
     """
     with create_admin_client(admin, token_file) as api:
-        channels = [""]
-        # Ignore a failure, because nodes of kingbus 0.1.0 cannot list replication channels; only the default channel is
-        # checked then.
-        with suppress(KingbusError):
-            channels += [each["name"] for each in api.get_channels() if each["name"]]
+        channels = ["", *(each["name"] for each in api.get_channels() if each["name"])]
         for channel in channels:
             # Skip the check of the source login if the status request fails, as it does when the channel has no source
             # or the cluster has no leader. A missing leader is reported elsewhere in the output.
             with suppress(KingbusError):
                 if refusal := find_refused_login_problem(api.get_binlog_syncer_status(channel=channel)):
                     return refusal
-    return None
-
-
-def _fetch_applied_index(member: ClusterMemberData, token_file: Path | None, *, via: str) -> int | None:
-    """Ask a cluster member's own admin API for the last Raft index that it has applied. Return None if the member
-    cannot be reached.
-    """
-    for url in member["adminURLs"][:1]:
-        with suppress(KingbusError), create_admin_client(url, token_file, via=via) as api:
-            status = api.get_status()
-            return status["applied_index"] if status["id"] == member["Id"] else None
     return None
 
 

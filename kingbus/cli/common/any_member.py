@@ -12,7 +12,7 @@ from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
 from kingbus.admin.api.codes import CATCHING_UP
 from kingbus.api_types import ClusterMemberData
 from kingbus.background import run_in_daemon_thread
-from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_expected_cluster_identity
+from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.output import print_stderr
 from kingbus.errors import KingbusError
@@ -65,7 +65,7 @@ class ClusterConnection:
         self.api: AdminClient = stack.enter_context(create_admin_client(admin, token_file))
         self._members = self._fetch_members(REPLY_SECONDS_MAX)
         self._keep_member_names()
-        self._announcer = fetch_expected_cluster_identity(self.api, self._members)
+        self._announcer = fetch_cluster_identity(self.api)
         self._closed = threading.Event()
         stack.callback(self._closed.set)
         run_in_daemon_thread(self._follow_members)
@@ -142,10 +142,10 @@ class ClusterConnection:
         with suppress(KingbusError):
             members = self._fetch_members(MEMBER_REQUEST_SECONDS_MAX)
             # A new cluster has no identity until after its first election, and a restored one draws another.
-            is_outdated = not self._announcer.identity.drawn or _list_ids(members) != _list_ids(self._members)
+            is_outdated = not self._announcer.drawn or _list_ids(members) != _list_ids(self._members)
             if is_outdated and api is self.api:
-                found = fetch_expected_cluster_identity(api, members)
-                self._announcer = found if found.identity != ClusterIdentity() else self._announcer
+                found = fetch_cluster_identity(api)
+                self._announcer = found if found != ClusterIdentity() else self._announcer
             self._members = members
         self._keep_member_names()
 

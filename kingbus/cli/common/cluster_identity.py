@@ -4,13 +4,11 @@ This uses a random identity that each cluster generates. Cluster ids and member 
 derived from the configuration, so clusters created from the same configuration share them.
 """
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
-    from kingbus.api_types import ClusterMemberData
 
 IDENTITY_REQUEST_SECONDS_MAX = 3.0
 
@@ -27,8 +25,8 @@ class ClusterIdentity:
     def is_same_cluster(self, other: ClusterIdentity) -> bool | None:
         """Return whether both identities belong to the same cluster, or None if that cannot be determined.
 
-        Older kingbus versions report no random cluster id, only the CA fingerprint. Equal fingerprints prove a match,
-        but different fingerprints prove nothing, because the CA changes when the cluster key is rotated.
+        A cluster has no random id until its first leader draws one, only the CA fingerprint. Equal fingerprints prove
+        a match, but different fingerprints prove nothing, because the CA changes when the cluster key is rotated.
         """
         if self.drawn and other.drawn:
             return self.drawn == other.drawn
@@ -52,25 +50,3 @@ def fetch_cluster_identity(api: AdminClient, *, seconds: float = IDENTITY_REQUES
     if not isinstance(reply, dict):
         return ClusterIdentity()
     return ClusterIdentity(drawn=str(reply.get("identity") or ""), fingerprint=str(reply.get("fingerprint") or ""))
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ExpectedCluster:
-    """The cluster that a node must prove it belongs to before the CLI sends it credentials. This is used when the
-    node's admin URL came from another node's member list.
-
-    `all_members_report_identity` is False while any member runs kingbus 0.1.0, which cannot give that proof but must
-    stay reachable for its upgrade.
-    """
-
-    identity: ClusterIdentity
-    all_members_report_identity: bool
-
-
-def fetch_expected_cluster_identity(api: AdminClient, members: Sequence[ClusterMemberData]) -> ExpectedCluster:
-    """Fetch the cluster identity of the node behind `api`, so that the other nodes in its member list can be verified
-    before they are sent credentials. Raises AdminApiError.
-    """
-    versions = [each.get("version") or "" for each in members]
-    has_oldest = any(each.startswith("0.1.") for each in versions)
-    return ExpectedCluster(identity=fetch_cluster_identity(api), all_members_report_identity=not has_oldest)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from kingbus.cli.common import logins
-from kingbus.cli.common.cluster_identity import ClusterIdentity, ExpectedCluster, fetch_expected_cluster_identity
+from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import read_token_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, GuessedUrl, StoredLoginUrl
@@ -34,7 +34,7 @@ def create_admin_client(
     *,
     hint: str = "",
     via: str = "",
-    announcer: ExpectedCluster | None = None,
+    announcer: ClusterIdentity | None = None,
     key_files: Sequence[Path] = (),
     data_dir: Path | None = None,
     is_public: bool = False,
@@ -102,8 +102,8 @@ def create_admin_client(
         announcer = announcer or _fetch_cluster_identity_at_url(via, token_file)
         return MemberFailoverAdminClient(
             admin,
-            login=logins.StoredClusterLogin(urls=(via,), identity=announcer.identity),
-            is_announced=announcer.all_members_report_identity,
+            login=logins.StoredClusterLogin(urls=(via,), identity=announcer),
+            is_announced=True,
             is_proved_by_tls=is_own,
             **options,
         )
@@ -164,12 +164,12 @@ def _uses_stored_login(admin: str, token_file: Path | None, login: logins.Stored
     return isinstance(admin, StoredLoginUrl) or (token_file is None and bool(login.token))
 
 
-def _fetch_cluster_identity_at_url(admin: str, token_file: Path | None) -> ExpectedCluster:
+def _fetch_cluster_identity_at_url(admin: str, token_file: Path | None) -> ClusterIdentity:
     """Ask the node at this admin URL for its cluster's identity, against which other members are verified before they
     are sent credentials. Raises AdminApiError.
     """
     with create_admin_client(admin, token_file) as api:
-        return fetch_expected_cluster_identity(api, api.get_cluster())
+        return fetch_cluster_identity(api)
 
 
 def is_http_url(text: str) -> bool:

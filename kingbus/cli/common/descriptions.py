@@ -1,8 +1,7 @@
 """Converts the admin API's status of the source, the replica listener and the archive into label/value pairs that the
 CLI prints.
 
-Fields that do not apply are left out, while `--json` prints every field. Nodes of older kingbus versions send fewer
-fields.
+Fields that do not apply are left out, while `--json` prints every field.
 """
 
 from collections.abc import Mapping

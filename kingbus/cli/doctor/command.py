@@ -214,10 +214,6 @@ def _find_queries_as_login_problems(
         with create_admin_client(admin, token_file) as api:
             logins = api.get_users_source_logins()
     except AdminApiError as error:
-        # Nodes of older kingbus versions cannot test the `--queries-as` accounts and answer 404 or 405, so report
-        # nothing.
-        if error.status in {404, 405}:
-            return [], []
         return [], [{"subject": "accounts of --queries-as", "reason": str(error)}]
     drop_retested_refusals(report, logins)
     return list(find_refused_queries_as_logins(logins)), [

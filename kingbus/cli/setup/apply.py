@@ -156,16 +156,14 @@ def _describe(plan: Plan, readers: list[str]) -> Iterator[str]:
 
 def _list_remaining(site: Site, folder: Path, state: SiteState, *, is_complete: bool) -> Iterator[str]:
     from kingbus.procedures.setup.prepare.server_steps import describe_after_step
-    from kingbus.procedures.setup.running.proxies import name_due_proxies, warn_of_new_proxy_file
+    from kingbus.procedures.setup.running.proxies import name_due_proxies
 
     if not is_complete:
         yield "For automatic failover, repeat this command without --until."
         return
     cluster, surveys = state.cluster, {each.address: each.survey for each in state.servers}
     proxy, is_first = folder / site.kind.proxy_file, not (site.revision and cluster.is_armed)
-    if site.revision and (warning := warn_of_new_proxy_file(cluster)):
-        yield warning
-    elif is_first:
+    if is_first:
         yield f"Start HAProxy with {proxy}, and point the applications at it."
     elif site.former:
         yield f"Give each proxy {proxy}, which now lacks the old authority, and reload HAProxy."

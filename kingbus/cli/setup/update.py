@@ -183,7 +183,7 @@ def _format_report(done: Updated, changed: Mapping[str, bool], folder: Path, app
         yield from ("", f"{state}. Do this first, in this order:")
         for number, step in enumerate(done.steps, 1):
             yield from f"  {number}. {step}".splitlines()
-    if done.proxies_come_first and not done.proxy_warning:
+    if done.proxies_come_first:
         yield f"Before `apply`, give {folder / PROXY_FILE} to {done.due_proxies}, and reload HAProxy."
     yield from (
         "",
@@ -195,9 +195,7 @@ def _format_report(done: Updated, changed: Mapping[str, bool], folder: Path, app
         yield f"If you had edited more of {PROXY_FILE} than its addresses, repeat that from {PREVIOUS_PROXY_FILE}."
     if RELAY_PROXY_FILE in changed:
         yield f"Then give the connectors' proxy {folder / RELAY_PROXY_FILE}, and reload HAProxy."
-    if done.proxy_warning:
-        yield done.proxy_warning
-    elif done.due_proxies and not done.proxies_come_first:
+    if done.due_proxies and not done.proxies_come_first:
         yield f"Then give {folder / PROXY_FILE} to {done.due_proxies}, and reload HAProxy."
     elif changed.get(PROXY_FILE) and not done.proxies_come_first:
         yield KEEP_FILE_TEXT

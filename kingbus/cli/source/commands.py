@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, cast
 
 import typer
 
-from kingbus.api_types import ChangedTls, ChangeStoredSource, StartSource
+from kingbus.api_types import ChangedTls, ChangeStoredSource
 from kingbus.cli.common import option_values
 from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.connection import create_admin_client
@@ -59,7 +59,7 @@ from kingbus.procedures.shared.next_source import API_REQUEST_SECONDS_MAX
 from kingbus.texts import add_channel_option_to_commands
 
 if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminClient
+    pass
 
 source_group = typer.Typer(
     name="source",
@@ -156,23 +156,10 @@ def set_source(
     if not body:
         raise UsageError("nothing to store: give --addr and --user, or the options to change")
     with create_admin_client(admin, token_file) as api:
-        warning = _store_source_settings(api, channel, body)
+        warning = api.patch_binlog_syncer_config(body, channel=channel)
     print_stdout(f"stored the settings of the source{format_channel_suffix(channel)}")
     if warning:
         print_stderr(f"kingbus: warning: {warning}")
-
-
-def _store_source_settings(api: AdminClient, channel: str, body: ChangeStoredSource) -> str:
-    from kingbus.admin.api.client import AdminApiError
-
-    try:
-        return api.patch_binlog_syncer_config(body, channel=channel)
-    except AdminApiError as error:
-        if error.status not in {404, 405} or not {"mysql_addr", "mysql_user"} <= body.keys():
-            raise
-        # Nodes of older kingbus versions cannot change single source settings with PATCH. Fall back to PUT, which
-        # replaces all source settings.
-        return api.put_binlog_syncer_config(cast("StartSource", body), channel=channel)
 
 
 def _drop_none_values(settings: Mapping[str, object]) -> dict[str, object]:

@@ -335,7 +335,7 @@ def _merge_findings(some: Sequence[Finding]) -> Finding:
 
 def iter_member_measurements(report: ClusterHealthReport) -> Iterator[tuple[str, MeasuresData]]:
     """Yield each cluster member's name with its resource measurements, such as free disk space and open files. Members
-    whose older kingbus version reports no measurements are skipped.
+    that do not answer are skipped.
     """
     status = report["cluster_status"]
     for member in status["members"] if status else ():

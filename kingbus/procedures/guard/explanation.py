@@ -4,12 +4,10 @@ records them in its event journal. A background thread does this, so that the pr
 
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
-from http import HTTPStatus
+from contextlib import contextmanager, suppress
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.api_types import ExplainChoice
 from kingbus.procedures.member import ClusterConnection
 
@@ -30,25 +28,18 @@ def keep_reporting_candidate_choice(member: ClusterConnection, channel: str, bod
     """
     ended = threading.Event()
 
+    def send() -> None:
+        with suppress(AdminApiError):
+            member.api.post_binlog_syncer_guard_reasons(body, channel=channel, seconds=CHOICE_REPORT_TIMEOUT_SECONDS)
+
     def repeat() -> None:
-        while _send_candidate_choice_reasons(member, channel, body):
-            if ended.wait(REASONS_RESEND_SECONDS):
-                _send_candidate_choice_reasons(member, channel, body)
-                return
+        send()
+        while not ended.wait(REASONS_RESEND_SECONDS):
+            send()
+        send()
 
     threading.Thread(target=repeat, daemon=True).start()
     try:
         yield
     finally:
         ended.set()
-
-
-def _send_candidate_choice_reasons(member: ClusterConnection, channel: str, body: ExplainChoice) -> bool:
-    """Send one admin API request that reports why a replica was chosen in an automatic failover.
-    Return False if the cluster's kingbus version does not support that request, so that the caller stops repeating it.
-    """
-    try:
-        member.api.post_binlog_syncer_guard_reasons(body, channel=channel, seconds=CHOICE_REPORT_TIMEOUT_SECONDS)
-    except AdminApiError as error:
-        return error.status != HTTPStatus.NOT_FOUND and error.code != NO_SUCH_OPERATION
-    return True

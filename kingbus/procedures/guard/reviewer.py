@@ -49,7 +49,7 @@ class Reviewer:
         self._key = key
         review = replace(self._review, former=self.seen, reachable=reachable)
         try:
-            found = review.run(source, identity)
+            found = review.run(source)
         except KingbusError, ArithmeticError, AttributeError, LookupError, TypeError, ValueError:
             # An odd answer must not stop the guard. Back off, because each query that hangs keeps a connection.
             self._due_at = time.monotonic() + self._retry_seconds
@@ -57,8 +57,6 @@ class Reviewer:
             return
         for each in found.leftovers if self.last is None else ():
             self._report(f"note: {each['text']}")
-        # Members of 0.8.0 keep nothing, so the last right values then stay here.
-        if found.is_stored or not found.leftovers:
-            self.seen = FormerSource(identity=identity, behaviour=found.behaviour)
+        self.seen = FormerSource(identity=identity, behaviour=found.behaviour)
         self.last, self._retry_seconds = found, 1.0
         self._due_at = time.monotonic() + _OPEN_SECONDS if found.leftovers else math.inf

@@ -235,10 +235,7 @@ def _decide_action_at_source(view: GuardViewData, entry: DatabaseInstance, facts
     # complete.
     if entry.suspect:
         return GuardAction.WATCH
-    # Make the source writable only if the cluster's leader reports whether semi-sync is required. A leader that runs
-    # kingbus 0.3.0 does not report that.
-    is_told = "semi_sync" in view
-    return GuardAction.OPEN if is_told and not facts.loading else GuardAction.WATCH
+    return GuardAction.WATCH if facts.loading else GuardAction.OPEN
 
 
 def is_source_a_read_only_replica(view: GuardViewData, facts: DatabaseServerFacts) -> bool:

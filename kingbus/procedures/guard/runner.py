@@ -9,11 +9,10 @@ from contextlib import contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass, replace
 from functools import partial
-from http import HTTPStatus
 from typing import Any, Final
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.admin.api.codes import NO_SUCH_OPERATION, OTHER_PROMOTION
+from kingbus.admin.api.codes import OTHER_PROMOTION
 from kingbus.api_types import ExplainChoice, GuardReport, GuardViewData
 from kingbus.delay import awake
 from kingbus.errors import KingbusError
@@ -67,7 +66,6 @@ LEADER_REPORT_INTERVAL_SECONDS: Final = 0.2
 BUSY_REPORT_INTERVAL_SECONDS: Final = 1.0
 ADMIN_API_TIMEOUT_SECONDS: Final = 3.0
 _LOOKUP_NOTE_PAUSE_SECONDS: Final = 30.0
-_KIND_RETRY_SECONDS: Final = 30.0
 _REJECTED_HTTP_STATUSES: Final = frozenset({400, 401, 403, 404, 405})
 
 
@@ -152,9 +150,6 @@ class Guard:
         self._early_login: takeover.EarlyLogin | None = None
         self._said: dict[str, str] = {}
         self._lookup_note_due_at = 0.0
-        self._has_leader_kinds = False
-        self._plain_until = 0.0
-        """Until when reports omit the obstacle's kind, because an older member on their way has refused it."""
         self._crash: BaseException | None = None
         self._ended = threading.Event()
 
@@ -374,15 +369,7 @@ class Guard:
             )
 
     def _is_address_approved(self, view: GuardViewData, address: str) -> bool:
-        approved = view.get("approved")
-        # A cluster leader that runs kingbus 0.4.0 sends no list of approved server addresses. In that case, treat the
-        # address of every recorded database server as approved.
-        if approved is None:
-            approved = list(self._known_servers_by_address(view))
-            if record := view["promotion"]:
-                approved += [record["candidate"], record["replaces"]]
-                approved += [each["address"] for each in record["fenced"]]
-        return address in approved or address in self._options.candidates
+        return address in view["approved"] or address in self._options.candidates
 
     def _block_if_source_unapproved(self, view: GuardViewData) -> GuardViewData:
         """Return the cluster state `view`, with an obstacle that blocks automatic failover if no administrator has
@@ -406,18 +393,15 @@ class Guard:
         is_missed = view["reach"] in {"lost", "unknown"}
         if is_missed and source in self._watchers and self._testimony.evidence_for_source(source).is_stuck:
             self._watchers[source].look_for_stuck_source()
-        # A leader of 0.5.0 does not say whether it has checked the source, but soon does so when it pulls.
-        if (is_checked := view.get("is_checked_since_outage")) is None:
-            is_checked = view["reach"] == "heard"
+        is_checked = view["is_checked_since_outage"]
         if is_checked:
             self._testimony.update_evidence(source, lambda each: each.updated_with_checked_view(asked_at=asked_at))
         known = self._testimony.evidence_for_source(source)
         safety, doubt = known.assess(time.time(), view.get("seconds_since_outage"), is_checked=is_checked)
         if safety is CommitSafety.UNKNOWN:
             return unknown_safety_obstacle(self._explain_unknown_safety(view, doubt))
-        # Assume that semi-sync is required if the cluster's leader does not say, as is the case with kingbus 0.3.0.
         # Commits also wait for a receiver that is stopped.
-        if doubt and (view.get("semi_sync", True) or known.has_left):
+        if doubt and (view["semi_sync"] or known.has_left):
             self._report_possibly_lost_commits(view, doubt)
             return unsafe_commits_obstacle(doubt)
         if safety is CommitSafety.SAFE:
@@ -476,12 +460,8 @@ class Guard:
             self._member.api.put_binlog_syncer_unsafe(
                 {"source": source, "reason": doubt}, channel=self._channel, seconds=ADMIN_API_TIMEOUT_SECONDS
             )
-        except AdminApiError as error:
-            # A cluster leader that runs kingbus 0.4.0 cannot store the reason why commits may be unsafe. That is
-            # harmless once the leader reaches the source, because it then checks semi-sync itself.
-            is_too_old = error.status in _REJECTED_HTTP_STATUSES or error.code == NO_SUCH_OPERATION
-            if not (is_too_old and view["reach"] == "heard"):
-                return
+        except AdminApiError:
+            return
         self._testimony.update_evidence(source, lambda each: each.reset_as_safe(asked_at))
 
     def _handle_relay_outage(self) -> None:
@@ -553,8 +533,7 @@ class Guard:
 
     def _known_servers_by_address(self, view: GuardViewData) -> dict[str, DatabaseInstance]:
         """Return the database servers that the guard watches, by address. These are the servers registered with the
-        cluster, plus the source, former sources and `--candidate` servers, which older kingbus versions cannot
-        register.
+        cluster, plus the source, former sources and `--candidate` servers that are not registered yet.
         """
         rows, parsed = view.get("instances", []), self._parsed_instances
         if parsed[0] != rows:
@@ -656,9 +635,7 @@ class Guard:
                 obstacle = replace(obstacle, seconds=self._count_unwatched_seconds(self._view))
             body |= {"source": self._view["source"], "candidate": candidate}
             body["obstacle"] = escape_and_truncate(obstacle.text, 3000) if obstacle else ""
-            # Include the polled state of the database servers only if the cluster's leader accepts it. A leader that
-            # runs kingbus 0.3.0 does not.
-            if "instances" in self._view and not self._said.get("relay"):
+            if not self._said.get("relay"):
                 sights = {each: self._watchers[each].sight for each in self._known_servers_by_address(self._view)}
                 body["facts"] = {
                     address: self._encode_facts(self._view, address, sight.server_state) if sight.server_state else None
@@ -669,19 +646,11 @@ class Guard:
                 source, is_heard = self._view["source"], self._view["reach"] == "heard"
                 if candidate and is_heard and not body["facts"].get(source):
                     body["facts"].pop(source, None)
-        newer = body.copy()
         if obstacle is not None:
-            newer |= {"obstacle_kind": obstacle.kind.value, "obstacle_seconds": obstacle.seconds}
-            newer["obstacle_cause"] = escape_and_truncate(obstacle.cause, 3000)
+            body |= {"obstacle_kind": obstacle.kind.value, "obstacle_seconds": obstacle.seconds}
+            body["obstacle_cause"] = escape_and_truncate(obstacle.cause, 3000)
         if revision := self._options.read_secrets_revision():
-            newer["secrets_revision"] = revision
-        if newer != body and self._has_leader_kinds and time.monotonic() >= self._plain_until:
-            try:
-                return self._send_report(newer)
-            except AdminApiError as error:
-                if error.status != HTTPStatus.BAD_REQUEST:
-                    raise
-                self._plain_until = time.monotonic() + _KIND_RETRY_SECONDS
+            body["secrets_revision"] = revision
         return self._send_report(body)
 
     def _send_report(self, body: GuardReport) -> GuardViewData:
@@ -689,7 +658,6 @@ class Guard:
             body, channel=self._channel, seconds=ADMIN_API_TIMEOUT_SECONDS
         )
         self._member.note_answer_of_leader()
-        self._has_leader_kinds = "obstacle_kind" in view
         return view
 
     def _find_failover_target_or_obstacle(self, view: GuardViewData) -> tuple[str, FailoverObstacle | None]:

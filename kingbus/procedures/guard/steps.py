@@ -301,7 +301,7 @@ class GuardStepExecutor:
             self.report(f"the source {entry.address} has restarted; semi-sync is on again")
         elif do is GuardAction.OPEN and status["status"] == "running":
             spared = {self.options.account.user, status["mysql_user"]}
-            if names := restore_lent_settings(self.member, self.options.channel, server, facts.uuid, spared):
+            if names := restore_lent_settings(self.member, self.options.channel, server, spared):
                 self.report(f"gave {entry.address} its {', '.join(names)} again; add that to its my.cnf")
             server.execute_statements(statements.make_writable_statements(facts))
             self.report(f"{entry.address} has restarted with all commits, and is writable again")

@@ -147,7 +147,7 @@ class SemiSyncEvidence:
         if is_checked:
             return usual
         if has_record and outage_end <= self.safe_until + GUARD_WARNING_SECONDS:
-            # A new leader may not have been told that its predecessor checked the outage. One of 0.4.0 reports none.
+            # A new leader may not have been told that its predecessor checked the outage.
             if self.was_lost or outage_end < self.checked_at <= now or seconds_since_outage is None:
                 return usual
             return CommitSafety.UNKNOWN, SOURCE_RAN_IN_OUTAGE_REASON

@@ -8,7 +8,6 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from kingbus.admin.api.client import AdminClient
-from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.search.times import parse_time
 
@@ -31,22 +30,10 @@ def search_binlog(
     """Search the binlog on a kingbus node for transactions that match the conditions `given`. Pass each line of the
     streamed answer to `take`, and return the final summary line.
 
-    Raises KingbusError. Trust the lines only if this function returns, because a node of an older version silently
-    ignores conditions that it does not know.
+    Raises KingbusError.
     """
-    connection = int(given.get("connection", 0)) or None
-    too_old = KingbusError(
-        "this node runs a kingbus version that is too old to search by connection id",
-        hint="Upgrade the node, or name another node with --admin.",
-    )
-
-    def checked(line: Mapping[str, Any]) -> None:
-        if connection and "found" in line and "connection" not in line["found"]:
-            raise too_old
-        take(line)
-
     last = api.get_binlog_find(
-        checked,
+        take,
         table=given.get("table"),
         kind=given.get("kind"),
         gtid=given.get("gtid"),
@@ -54,17 +41,15 @@ def search_binlog(
         time=given.get("time"),
         from_=given.get("from"),
         to=given.get("to"),
-        connection=connection,
+        connection=int(given.get("connection", 0)) or None,
         min_rows=int(given.get("min_rows", 0)) or None,
         limit=limit,
         channel=channel,
         seconds=SEARCH_RESULT_LINE_TIMEOUT_SECONDS,
     )
-    if last.get("connection") != connection:
-        raise too_old
     if doubt := next(_find_indirect_writes(api, channel, given), ""):
         last["warning"] = "; ".join(filter(None, [last["warning"], doubt]))
-        last.setdefault("warnings", []).append({"code": "indirect-write", "text": doubt})
+        last["warnings"].append({"code": "indirect-write", "text": doubt})
     return last
 
 

@@ -108,8 +108,7 @@ def _require_complete_search_result(
     """Raise KingbusError if the final line of a binlog search (`last`) has a warning which means that matching
     transactions may have been missed. A warning of an unknown kind counts too.
     """
-    uncoded = [{"code": "", "text": last["warning"]}] if last["warning"] else []
-    for warning in last.get("warnings", uncoded):
+    for warning in last["warnings"]:
         code = warning["code"]
         if not may_have_missed([code], given) or (code == SearchWarningCode.BEHIND and selection.is_relay_caught_up):
             continue

@@ -940,7 +940,7 @@ class Promotion:
                 lent=self._settings.lent,
                 idle_events=idle,
                 reachable=[observed.old.address] if observed.old.state is not None else [],
-            ).run(self._to, observed.new.uuid)
+            ).run(self._to)
         except KingbusError as error:
             again = options.account.command("review")
             self.notes.append(f"{self._to} was not compared with the old source: {error}. To do that: `{again}`")

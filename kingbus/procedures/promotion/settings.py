@@ -51,7 +51,7 @@ class SettingsHandover:
     ) -> None:
         """Raise an error if the candidate cannot get a value. `seen` is what the caller has read of the source."""
         if self._started is None:
-            record = fetch_review_record(member, channel, observed.relay.source, observed.new.uuid)
+            record = fetch_review_record(member, channel)
             if not (observed.by_guard or observed.abandons):
                 seen = self._read_primary(observed, seen, is_stored=bool(record["reading"]))
             self._wanted = choose_handed_values(record, seen, is_fresh=not observed.by_guard)
@@ -139,10 +139,10 @@ def _has_replaced_old_source(observed: PromotionObservations) -> bool:
 
 
 def restore_lent_settings(
-    member: ClusterConnection, channel: str, server: AdminServerConnection, identity: str, spared: set[str]
+    member: ClusterConnection, channel: str, server: AdminServerConnection, spared: set[str]
 ) -> list[str]:
     """Give a restarted source again what its promotion could not persist, and return the names."""
-    record = fetch_review_record(member, channel, server.address, identity)
+    record = fetch_review_record(member, channel)
     stored = Behaviour.decode(record["reading"])
     if stored is None or not stored.lent or record["identity"] != record["source_identity"]:
         return []

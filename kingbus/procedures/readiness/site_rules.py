@@ -40,8 +40,8 @@ def list_unmet_relay_requirements(
     elif not status.get("keeps_instances"):
         yield UnmetRequirement(
             feature=CheckedFeature.FAILOVER,
-            text="the relay has not pulled from a source yet, or a member runs too old a version of kingbus",
-            action="kingbus cluster upgrade-check",
+            text="the relay has not pulled from a source yet",
+            action="kingbus source status",
         )
     elif not has_candidates:
         yield UnmetRequirement(

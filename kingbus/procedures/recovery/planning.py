@@ -245,7 +245,5 @@ def recorded_skipped_gtids(status: RestoredServerStatus, plan: RecoveryPlanData)
 def gtids_lost_in_source_change(plan: RecoveryPlanData) -> GtidSet:
     """Return the GTIDs that a recovery omits because they were lost in a change of source: the old source committed
     them, but the new source never applied them.
-
-    The set is empty in plans from nodes of earlier versions.
     """
     return GtidSet.parse(plan.get("given_up", ""))

@@ -66,9 +66,11 @@ def determine_recovery_table_filter(
         # Scan the binlog from where the first run of this recovery began, so that a repeated run ends with the same
         # warnings.
         fields: PlanRecovery = {"backup_gtids": format_gtid_set(since), "only": [*only, *added]}
-        return selection.table_filter_report_of_plan(plan_with({**fields, "search": True}))
+        found = plan_with({**fields, "search": True})["only"]
+        assert found is not None
+        return found
 
-    survey = selection.table_filter_report_of_plan(plan) if since == start and plan.get("only") else surveyed()
+    survey = plan["only"] if since == start and plan["only"] else surveyed()
     patterns = TablePatterns.from_patterns([*only, *added], survey["ignores_case"])
     tables = target.list_user_tables_and_sequences() if target is not None else None
     keys = target.list_foreign_keys() if target is not None else []
@@ -104,11 +106,6 @@ def determine_recovery_table_filter(
     if survey.get("checksum_tables"):
         triggered = target.list_views_and_trigger_tables() if target is not None else set()
         warnings += selection.reject_triggers_on_checksum_table(survey, tables or (), triggered)
-    if survey.get("other_names") is None:
-        warnings.append(
-            "this version of the relay drops a table that is renamed out of --only: list all of "
-            "its names, or upgrade every member"
-        )
     if is_first and tables is not None:
         warnings += selection.warn_of_unused_exclusions(patterns, tables)
     if target is None:

@@ -8,7 +8,7 @@ something needed was dropped, and these checks must run first.
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
-from kingbus.api_types import FilteredServerData, OnlyData, RecoveryPlanData, UnfilterableData
+from kingbus.api_types import FilteredServerData, OnlyData, UnfilterableData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.filtering.refusals import parse_filter_refusal, replace_tables_option_name
 from kingbus.inputs.table_patterns import TABLE_PATTERNS_MAX, TablePatterns, exact_table_pattern
@@ -32,20 +32,6 @@ def format_only_option(only: Sequence[str]) -> str:
     """Format the `--only` option for these patterns as it is typed in a shell."""
     text = ",".join(only)
     return f"--only {quote_shell_word(text, keeps_backticks=True)}"
-
-
-def table_filter_report_of_plan(plan: RecoveryPlanData) -> OnlyData:
-    """Return the part of a recovery plan that reports how the table filter `--only` affects the transactions to apply.
-
-    Raise RestoredServerError if the relay node does not support `--only`.
-    """
-    found = plan.get("only")
-    if found is None:
-        raise RestoredServerError(
-            "the relay does not know --only, because it runs an older version of kingbus",
-            hint="upgrade every member of the relay cluster first",
-        )
-    return found
 
 
 def patterns_added_by_earlier_run(record: FilteredServerData | None, only: Sequence[str], start: GtidSet) -> list[str]:

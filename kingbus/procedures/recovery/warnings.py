@@ -1,8 +1,7 @@
 """Builds the warnings of `kingbus recover run` about ways in which the recovered data may be wrong.
 This module does no I/O.
 
-With any warning, the command refuses, or does not claim that the data is exactly as of the chosen point. Recovery
-plans from older kingbus nodes lack some fields, so those are read as optional.
+With any warning, the command refuses, or does not claim that the data is exactly as of the chosen point.
 """
 
 from collections.abc import Collection, Iterator, Sequence

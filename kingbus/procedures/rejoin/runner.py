@@ -471,8 +471,7 @@ class FormerSourceRejoiner:
             "gtids": escape_and_truncate(str(split.unreplicated_gtids), 300),
             "file": escape_and_truncate(str(Path(log.file).absolute()), 300),
         }
-        # Ignore a failure to add this undo to the cluster's event journal, because kingbus 0.4.0 nodes lack the admin
-        # API route for that.
+        # The undo is done, so a failure to add it to the cluster's event journal must not stop the rejoin.
         with suppress(AdminApiError):
             self._member.api.put_binlog_syncer_rewound(
                 body, channel=self._options.channel, seconds=JOURNAL_REQUEST_SECONDS_MAX

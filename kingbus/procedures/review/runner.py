@@ -6,7 +6,6 @@ from dataclasses import dataclass, field, replace
 from typing import Final, cast
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.admin.api.codes import NO_SUCH_OPERATION, NO_SUCH_ROUTE
 from kingbus.api_types import LeftoverData, ReviewData, StoreReview
 from kingbus.errors import KingbusError
 from kingbus.procedures.app_accounts.survey import find_certain_gaps
@@ -39,7 +38,6 @@ class Review:
     leftovers: list[LeftoverData] = field(default_factory=list)
     unread: str = ""
     """The former source, if its settings are still unknown."""
-    is_stored: bool = False
 
     @property
     def changed_settings(self) -> tuple[str, ...]:
@@ -74,19 +72,19 @@ class SourceReview:
     lent: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """What a promotion has just set until the source restarts; see `Behaviour.lent`."""
 
-    def run(self, source: str, identity: str = "") -> Review:
+    def run(self, source: str) -> Review:
         """Examine the server at `source`. Raises KingbusError, also if it is not the source."""
         with closing(self.account.create_server_connection(source, seconds=_SECONDS_MAX)) as server:
             for _ in range(_ATTEMPTS - 1):
                 try:
-                    return self._review(server, identity)
+                    return self._review(server)
                 except AdminApiError as error:
                     if error.status != HTTP_STATUS_CONFLICT:
                         raise
-            return self._review(server, identity)
+            return self._review(server)
 
-    def _review(self, server: AdminServerConnection, identity: str) -> Review:
-        record = fetch_review_record(self.member, self.channel, server.address, identity)
+    def _review(self, server: AdminServerConnection) -> Review:
+        record = fetch_review_record(self.member, self.channel)
         if record["source"] != server.address or not record["source_identity"]:
             raise KingbusError(f"the relay does not pull from {server.address} yet", hint="kingbus source status")
         present, baseline = read_behaviour(server), choose_baseline(record, self.former)
@@ -105,14 +103,14 @@ class SourceReview:
         stored = [each for each in record["leftovers"] if each["kind"] != COMMITS]
         is_same = (leftovers, reading, unread) == (stored, record["reading"], record["unread"])
         is_outdated = not is_same or (record["revision"] and record["identity"] != record["source_identity"])
-        if record["can_store"] and is_outdated:
+        if is_outdated:
             body = {"revision": record["revision"], "identity": record["source_identity"], "leftovers": leftovers}
             self.member.api.put_binlog_syncer_review(
                 cast("StoreReview", body | {"reading": reading, "unread": unread}),
                 channel=self.channel,
                 seconds=_SECONDS_MAX,
             )
-        return Review(behaviour=present, leftovers=leftovers, unread=unread, is_stored=record["can_store"])
+        return Review(behaviour=present, leftovers=leftovers, unread=unread)
 
     def _choose_reading(self, record: ReviewData, present: Behaviour, right: Behaviour | None) -> str:
         """Return what to store for the next promotion. `right` has the values that the source has wrong, if any."""
@@ -199,25 +197,8 @@ class SourceReview:
         }
 
 
-def fetch_review_record(member: ClusterConnection, channel: str, source: str, identity: str) -> ReviewData:
-    """Ask for the record. Members of 0.8.0 keep none, so an empty one is made for a source with an `identity`."""
-    try:
-        return member.api.post_binlog_syncer_review(channel=channel, seconds=_SECONDS_MAX)
-    except AdminApiError as error:
-        if error.code not in {NO_SUCH_OPERATION, NO_SUCH_ROUTE} or not identity:
-            raise
-    return {
-        "source": source,
-        "source_identity": identity,
-        "is_guarded": False,
-        "can_store": False,
-        "revision": 0,
-        "identity": "",
-        "reading": "",
-        "unread": "",
-        "unread_identity": "",
-        "leftovers": [],
-    }
+def fetch_review_record(member: ClusterConnection, channel: str) -> ReviewData:
+    return member.api.post_binlog_syncer_review(channel=channel, seconds=_SECONDS_MAX)
 
 
 def compare_with_former_source(
@@ -225,7 +206,7 @@ def compare_with_former_source(
 ) -> list[str]:
     """Compare the source with `address` if that is a former one which could not be read yet, and return notes."""
     with suppress(KingbusError):
-        record = member.api.post_binlog_syncer_review(channel=channel, seconds=_SECONDS_MAX)
+        record = fetch_review_record(member, channel)
         if record["unread"] == address:
             found = SourceReview(member=member, channel=channel, account=account).run(record["source"])
             return [] if found.unread else found.list_notes()

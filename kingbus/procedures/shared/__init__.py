@@ -8,7 +8,7 @@ waits for a replica. `channels` and `upstreams` find the replication channels th
 `unlogged` changes accounts without writing to the binlog. `lock_holder` finds and ends the session that holds a lock.
 
 `read_only` decides whether a read-only source may be made writable, and `exit_notice` warns the guards before semi-sync
-is switched off. `relay`, `next_source`, `record`, `recorded_servers` and `sightings` send admin API requests, and
+is switched off. `relay`, `next_source`, `record` and `sightings` send admin API requests, and
 `relay_users` names the replication users created on the relay. `node_load` counts the replicas at each node.
 `package_upgrade` recognizes a run of `mariadb-upgrade`.
 `place_search` repeats a request while a relay without GTIDs looks for its place.

@@ -36,9 +36,7 @@ class FailoverRequest:
     """
 
     def _build_request_body(self) -> Failover:
-        """Build the JSON body of the failover request. Fields with default values are omitted, because kingbus 0.2.0
-        rejects fields that it does not know.
-        """
+        """Build the JSON body of the failover request. Fields with default values are omitted."""
         body: Failover = {"to": self.candidate_address} if self.candidate_address else {}
         if self.place:
             body["at"] = self.place

@@ -44,7 +44,6 @@ from kingbus.state.instances import DatabaseInstance
 
 API_REQUEST_SECONDS_MAX: Final = 10.0
 REACHABILITY_TEST_SECONDS_MAX: Final = 0.8
-_HTTP_BAD_REQUEST: Final = 400
 _HTTP_FORBIDDEN: Final = 403
 _HTTP_NOT_FOUND: Final = 404
 _EMPTY_SOURCE_RECORD: Final[RetiredData] = {"mysql_addr": "", "server_uuid": "", "semi_sync": None}
@@ -104,7 +103,7 @@ class PromotionRelayClient:
         return False
 
     def instances(self, relay: RelayState) -> dict[str, InstanceData]:
-        """Fetch the recorded servers by address. There are none while any node is too old to keep records."""
+        """Fetch the recorded servers by address. There are none until the relay has chosen a source."""
         if not relay.keeps_instances:
             return {}
         rows = self._member.api.get_instances(compare=False, channel=self._channel)
@@ -140,15 +139,9 @@ class PromotionRelayClient:
         Nothing is recorded if an operator has made the source read-only, because the guard must not override that.
         """
         row = self.instances(relay).get(source.address)
-        if row and "awaits_opening" in row and not is_read_only_by_operator(DatabaseInstance.from_api_row(row), source):
+        if row and not is_read_only_by_operator(DatabaseInstance.from_api_row(row), source):
             body: EditInstance = {"address": source.address, "awaits_opening": True}
-            try:
-                self._member.api.put_instances(body, channel=self._channel)
-            except AdminApiError as error:
-                # Ignore HTTP 400, with which a kingbus 0.4.0 node rejects the field `awaits_opening` that it does not
-                # know.
-                if error.status != _HTTP_BAD_REQUEST:
-                    raise
+            self._member.api.put_instances(body, channel=self._channel)
 
     def record_source_writable_again(self, relay: RelayState, address: str) -> None:
         """After a called-off promotion has made the source writable again, record that in the cluster. If the source
@@ -157,8 +150,7 @@ class PromotionRelayClient:
         The relay records this too, but only once it has reconnected to the source.
         """
         with suppress(AdminApiError):
-            row = self.instances(relay).get(address)
-            if row and "awaits_opening" in row:
+            if address in self.instances(relay):
                 body: EditInstance = {"address": address, "awaits_opening": False}
                 self._member.api.put_instances(body, channel=self._channel)
 
@@ -278,7 +270,7 @@ def is_relay_source(status: SyncerStatusData, state: DatabaseServerFacts) -> boo
 
 def is_commit_safety_unrecorded(status: SyncerStatusData) -> bool:
     """Return whether semi-sync is active, but the cluster has not yet recorded whether the relay has all confirmed
-    commits. The result is False for leaders of older versions, which do not report this.
+    commits.
     """
     is_decided = status.get("safety_is_stored", True) or status.get("known_loss")
     return status["semi_sync_active"] and status.get("keeps_promotions", False) and not is_decided
@@ -335,17 +327,9 @@ def report_omissions(
 
 def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: str) -> RelayState:
     """Convert the admin API's status of the relay's replication from its source into a RelayState.
-    `to` is the address of the replica being promoted. The older format of kingbus 0.2.0 is accepted too.
+    `to` is the address of the replica being promoted.
     """
-    present, retired = status["current_addr"], status.get("retired")
-    if retired is None:
-        # kingbus 0.2.0 does not list former sources, so infer them. Its `current_addr` is merely the address tried
-        # last, and its `mysql_addrs` lists the old source after the new source.
-        is_sure = status["status"] == "running" and present
-        present = present if is_sure else status["mysql_addr"]
-        others = [each for each in status["mysql_addrs"] if each != present]
-        retired = [{"mysql_addr": each, "server_uuid": "", "semi_sync": None} for each in others[:1]]
-    present = present or status["mysql_addr"]
+    present, retired = status["current_addr"] or status["mysql_addr"], status["retired"]
     own: RetiredData = {
         "mysql_addr": present,
         "server_uuid": status.get("source_uuid") or "",

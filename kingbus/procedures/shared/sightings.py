@@ -8,11 +8,8 @@ read everything.
 import math
 import time
 from dataclasses import asdict, replace
-from http import HTTPStatus
 from typing import Final, cast
 
-from kingbus.admin.api.client import AdminApiError
-from kingbus.admin.api.codes import NO_SUCH_OPERATION
 from kingbus.api_types import ServerSighting, SightingData
 from kingbus.procedures.member import ClusterConnection
 from kingbus.servers.facts import DatabaseServerFacts
@@ -22,16 +19,6 @@ from kingbus.source.choice.fitness import channel_connects_to
 from kingbus.state.suspects import ServerDurabilityReport
 
 API_REQUEST_SECONDS_MAX: Final = 5.0
-_UNKNOWN_ROUTE_HTTP_STATUSES: Final = frozenset({HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED})
-_NEWER_FIELDS: Final = frozenset({"apply_error", "orderly_shutdowns"})
-"""The fields of a report that a member of version 0.5.0 refuses."""
-_NOT_STORED_RESPONSE: Final[SightingData] = {
-    "suspect": "",
-    "suspect_number": 0,
-    "is_stored": False,
-    "wants_binlog": False,
-    "shutdown_since": None,
-}
 _OBSERVATION_RESEND_SECONDS: Final = 10.0
 """How long to wait before reporting a server's unchanged start time and settings to the cluster again, if the cluster
 did not store the last report or could not yet tell whether the server had crashed.
@@ -77,29 +64,12 @@ def send_server_observation(
     """
 
     def send(each: ServerDurabilityReport) -> SightingData:
-        body = {k: v for k, v in asdict(each).items() if v or k not in _NEWER_FIELDS}
-        try:
-            return member.api.put_instances_sighting(
-                cast("ServerSighting", body), channel=channel, seconds=API_REQUEST_SECONDS_MAX
-            )
-        except AdminApiError as error:
-            if error.status != HTTPStatus.BAD_REQUEST or _NEWER_FIELDS.isdisjoint(body):
-                raise
-        answer = send(replace(each, apply_error=0, orderly_shutdowns=0))
-        answer["is_stored"] = False
-        return answer
+        body = cast("ServerSighting", asdict(each))
+        return member.api.put_instances_sighting(body, channel=channel, seconds=API_REQUEST_SECONDS_MAX)
 
-    try:
-        answer = send(sighting)
-        if answer["wants_binlog"]:
-            sighting = add_crash_evidence_from_binlogs(server, sighting, since=answer["shutdown_since"])
-            answer = send(sighting)
-    except AdminApiError as error:
-        if error.status not in _UNKNOWN_ROUTE_HTTP_STATUSES and error.code != NO_SUCH_OPERATION:
-            raise
-        # A kingbus 0.4.0 node has no admin API route for reporting a server's start time and settings. Answer as if the
-        # report had been accepted but not stored.
-        return _NOT_STORED_RESPONSE
+    answer = send(sighting)
+    if answer["wants_binlog"]:
+        answer = send(add_crash_evidence_from_binlogs(server, sighting, since=answer["shutdown_since"]))
     return answer
 
 

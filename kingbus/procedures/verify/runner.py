@@ -8,7 +8,6 @@ from http import HTTPStatus
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.admin.api.codes import NO_SUCH_OPERATION, NO_SUCH_ROUTE
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.procedures.member import ClusterConnection
@@ -171,7 +170,7 @@ class ServerDataComparison(DataComparison):
                 channel=self._options.channel,
             )
         except AdminApiError as error:
-            return explain_unrecorded_result(error)
+            return f"the cluster could not record the result: {error}"
 
 
 def explain_kept_mark(suspect: str, objects: list[ObjectFinding]) -> str:
@@ -181,19 +180,6 @@ def explain_kept_mark(suspect: str, objects: list[ObjectFinding]) -> str:
     if suspect and any(each.kind == DEFINITION for each in objects):
         return "its rows are equal, but the listed definitions of tables"
     return ""
-
-
-def explain_unrecorded_result(error: AdminApiError) -> str:
-    """Return a sentence that tells the operator why the cluster has not stored the result of a comparison, given the
-    `error` with which the cluster answered.
-    """
-    if error.code not in {NO_SUCH_OPERATION, NO_SUCH_ROUTE}:
-        return f"the cluster could not record the result: {error}"
-    return (
-        "the result of this comparison holds, but was not recorded, so no server was marked as "
-        "suspect or as verified: a member runs a kingbus older than 0.5.0. Upgrade all members "
-        "first (`kingbus cluster upgrade-check`), and then repeat the command"
-    )
 
 
 def _unfit_reference_error(reason: str) -> KingbusError:

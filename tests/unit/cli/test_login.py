@@ -216,7 +216,7 @@ def test_a_key_that_was_rotated_away_is_not_trusted(tmp_path: Path) -> None:
 
 def test_login_trusts_both_the_operators_ca_and_the_cluster_ca() -> None:
     """While the operator's own are brought to one after the other, a login is for all of them."""
-    told = {"fingerprint": AUTHORITY.fingerprint, "certificate": AUTHORITY.certificate()}
+    told = {"former": [], "fingerprint": AUTHORITY.fingerprint, "certificate": AUTHORITY.certificate()}
     own = OTHER_AUTHORITY.certificate()
     both = _add_cluster_ca_to_trusted(ClientTls(authorities=own), told).authorities
     assert both == own + AUTHORITY.certificate()

@@ -52,6 +52,6 @@ def test_replica_statements_are_refused_for_a_relay_without_gtids() -> None:
 
 
 def test_attaching_a_replica_warns_if_the_source_uses_semi_sync_but_the_relay_does_not() -> None:
-    source = {"source_semi_sync": {"enabled": "ON"}, "semi_sync": False}
+    source = {"source_semi_sync": {"enabled": "ON"}, "semi_sync": False, "hosting": "own", "retired": []}
     assert "source set --semi-sync" in next(_find_attach_warnings(source))
     assert not list(_find_attach_warnings(source | {"semi_sync": True}))

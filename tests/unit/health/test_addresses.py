@@ -23,13 +23,13 @@ SOUND = {"role": "replica", "may_promote": True, "version": "8.4.6", "lacks": ""
     ids=str,
 )
 def test_doubtful_server_is_never_offered_for_promotion(flaw: dict) -> None:
-    assert not best_candidate({"instances": [SOUND | {"address": "a:1"} | flaw]})
+    assert not best_candidate({"hosting": "own", "instances": [SOUND | {"address": "a:1"} | flaw]})
 
 
 @pytest.mark.parametrize("drawback", [{"missing_transactions": 9}, {"priority": 1}, {"version": "9.1.0"}], ids=str)
 def test_best_replica_is_offered_for_promotion(drawback: dict) -> None:
     good = SOUND | {"address": "b:1", "priority": 50}
-    assert best_candidate({"instances": [good | {"address": "a:1"} | drawback, good]}) == "b:1"
+    assert best_candidate({"hosting": "own", "instances": [good | {"address": "a:1"} | drawback, good]}) == "b:1"
 
 
 @pytest.mark.parametrize(("change", "target"), [("delete", "db1:3306"), ("ddl", "HOST:PORT")])

@@ -117,8 +117,6 @@ LOST = {"status": "connecting", "error": "refused", "error_code": "source-unreac
         ({"commits_are_safe": False}, "commits", "NOT safe"),
         ({"commits_are_safe": None}, "commits", "unknown"),
         ({"promotion": promotion(age=1, state="begun")}, "primary", "undecided"),
-        ({"failover": None}, "successor", "unknown"),
-        ({"failover": None}, "guards", "unknown"),
         ({"failover": failover(candidate=None, obstacle="why")}, "successor", "not work: why"),
         ({"failover": failover(candidate=None, guards=[])}, "guards", "NONE running"),
         ({"instances": [instance(2, suspect="it crashed")]}, "successor", "unknown"),

@@ -31,7 +31,7 @@ def test_blocked_commits_warning_uses_the_sources_last_known_semi_sync_settings(
 
 
 def test_no_promotion_is_advised_during_maintenance() -> None:
-    down = {"status": "connecting", "error": "refused"}
+    down = {"status": "connecting", "error": "refused", "hosting": "own"}
     assert "promote" in _build_not_replicating_finding(down, "source").action
     paused = _build_not_replicating_finding(
         down | {"failover": {"candidate": None, **describe_obstacle(PAUSE_OBSTACLE)}}, "source"

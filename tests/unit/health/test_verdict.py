@@ -12,7 +12,7 @@ NO_SOURCE = {"status": "stopped", "mysql_addr": ""}
 
 
 def verdict_on(cluster: list[dict[str, Any]], source: Any, named: Any = None) -> ClusterHealthVerdict:
-    """By the replies of a node that is too old for `/cluster/status`."""
+    """By the replies of a node that refuses `/cluster/status`."""
     report: Any = {
         "node": {"name": "n1", "warnings": []},
         "cluster": cluster,
@@ -51,7 +51,7 @@ def members(*up: bool, leader: int = 0, learners: int = 0) -> list[dict[str, Any
         ),
         (
             members(True, True, True),
-            {"status": "connecting", "mysql_addr": "h:1", "error": "refused"},
+            {"status": "connecting", "mysql_addr": "h:1", "error": "refused", "hosting": "own"},
             "DEGRADED the source cannot be reached: refused",
             1,
         ),
@@ -80,6 +80,6 @@ def test_health_verdict_and_exit_code_depend_on_member_and_source_status(
 
 def test_a_source_error_in_a_named_channel_degrades_the_verdict() -> None:
     """Each counts as much as that of the default channel."""
-    refused = {"status": "error", "mysql_addr": "h:2", "error": "access denied"}
+    refused = {"status": "error", "mysql_addr": "h:2", "error": "access denied", "hosting": "own"}
     verdict = verdict_on(members(True), RUNNING, {"a": RUNNING, "b": refused, "c": NO_SOURCE})
     assert str(verdict) == "DEGRADED channel b: source error: access denied"

@@ -13,7 +13,6 @@ from kingbus.admin.http.page.replica_rows import add_instance_addresses, build_r
 from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.admin.status.examiner import HealthCheckResult
 from kingbus.admin.status.history import SAMPLE_INTERVAL_SECONDS, ThroughputAndLagSample
-from kingbus.api_types import ClusterStatusData
 from kingbus.gtid_texts import shorten_gtid_sets
 from kingbus.health.checks.finding import Finding, condense_findings_for_display
 from kingbus.health.next_step import choose_next_step
@@ -21,7 +20,6 @@ from kingbus.health.report import SourceStatus
 from kingbus.health.site import summarize_channels
 from kingbus.health.status_rows import receiver_status_by_channel
 from kingbus.health.subjects import Subject, SubjectKind
-from kingbus.health.summary import ReplicaDisplayNames, soonest_purge_sort_key
 from kingbus.problems import Severity
 from kingbus.texts import quote_shell_word
 
@@ -43,13 +41,9 @@ _LIVE_SOURCE_STATUS_FIELDS: Final = (
     "semi_sync_active",
     "is_encrypted",
     "instances",
-    "tls",
-    "current_gtid",
     "by_position",
 )
-"""The fields of the replication status that the status page's data stream (`/live`) sends. The page itself ignores
-`tls` and `current_gtid`, which remain for scripts that read the stream.
-"""
+"""The fields of the replication status that the status page's data stream (`/live`) sends."""
 _KEYS_WITH_SENTENCES: Final = (
     "headline",
     "sites",
@@ -59,7 +53,6 @@ _KEYS_WITH_SENTENCES: Final = (
     "next_step",
     "sources",
     "members",
-    "warnings",
 )
 _KEYS_WITH_COMMANDS: Final = frozenset({"action", "advice", "cautions", "hint"})
 
@@ -157,7 +150,6 @@ def build_status_page_data(examination: HealthCheckResult, now: float) -> dict[s
         ],
         "replicas": list(add_instance_addresses(build_replica_rows(status, worst, archive), instances)),
         "archive": archive and {"recoverable_until": archive["recoverable_until"]},
-        **_build_legacy_json_fields(status, examination.findings),
     }
     return data | {key: _shorten_texts(data[key]) for key in _KEYS_WITH_SENTENCES}
 
@@ -173,22 +165,6 @@ def _shorten_texts(data: object, key: str = "") -> object:
 
 def _problem_page_data(found: Finding) -> dict[str, str]:
     return found.to_json_problem() | {"cause": found.cause, "advice": found.advice}
-
-
-def _build_legacy_json_fields(status: ClusterStatusData, findings: Sequence[Finding]) -> dict[str, Any]:
-    """Build the JSON keys that the status page's data stream (`/live`) had in kingbus 0.2.0. The page no longer uses
-    them, but users' scripts may.
-    """
-    names = ReplicaDisplayNames.from_cluster_status(status)
-    return {
-        "warnings": [each.text for each in condense_findings_for_display(findings)],
-        "away": [
-            {**each, "name": names.name_of_replica(each)} for each in sorted(status["away"], key=soonest_purge_sort_key)
-        ],
-        # `left_out` used to count the replicas that were omitted from a truncated list. Lists are complete now, so the
-        # key is always 0 and remains only for scripts.
-        "left_out": 0,
-    }
 
 
 def _source_page_data(channel: str, source: SourceStatus, worst: Mapping[str, str]) -> dict[str, Any]:

@@ -196,8 +196,7 @@ def _plan_growth(site: Site, state: SiteState, seeds: Sequence[str], goal: Check
     steps = plan_members(site.changes, state.cluster.members)
     checks.require_newcomers(site, state, seeds, goal)
     for text in proxies.list_stranded_proxies(site, state.cluster):
-        warning = proxies.warn_of_new_proxy_file(state.cluster)
-        raise NotYetError(text, hint=warning or "first give it the folder's haproxy.cfg, and reload HAProxy")
+        raise NotYetError(text, hint="first give it the folder's haproxy.cfg, and reload HAProxy")
     empty = {each.address for each in state.servers if not each.contents}
     for address in seeds:
         copy = "copy the data to the empty server" if address in empty else "finish or repeat the interrupted copy to"

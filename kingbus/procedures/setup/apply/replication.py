@@ -127,8 +127,8 @@ def _source(context: Context) -> StartSource:
         "start_from": plan.start.value,
         "tls": {"mode": site.target_tls, "ca": ca},
     }
-    if not site.kind.has_guards and context.nodes.api.get_binlog_syncer_status().get("hosting"):
-        # Only now is an administrator at hand, and only while the server answers. Older nodes cannot keep this.
+    if not site.kind.has_guards:
+        # Only now is an administrator at hand, and only while the server answers.
         source["hosting"] = "own" if may_set_variables(context.state.servers[0].survey.inspection) else "provider"
     if site.login:
         return {**source, "login": site.login, "aws_region": site.aws_region}

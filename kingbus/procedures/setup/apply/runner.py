@@ -57,7 +57,7 @@ def run(context: Context) -> Folder | None:
         context.repeat(partial(_record, context, is_applied=False))
     perform(context, PERFORM)
     if is_new:
-        context.note(context.repeat(partial(_record, context, is_applied=True)))
+        context.repeat(partial(_record, context, is_applied=True))
     if context.plan.steps:
         context.notes += _warn_of_candidates(context)
     if context.pending is None:
@@ -109,9 +109,9 @@ def _warn_of_candidates(context: Context) -> list[str]:
 
 def _record(context: Context, *, is_applied: bool) -> list[str]:
     """Record the folder's revision, from which on other copies are outdated."""
-    if not context.site.revision or revision.record(context.nodes, context.site, is_applied=is_applied):
-        return []
-    return ["until all nodes are upgraded, the cluster cannot tell older copies of the folder from this one"]
+    if context.site.revision:
+        revision.record(context.nodes, context.site, is_applied=is_applied)
+    return []
 
 
 def _renewal(context: Context) -> Renewal:

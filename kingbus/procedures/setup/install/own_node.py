@@ -1,7 +1,7 @@
 """Asks this machine's node what `setup install` must know before and after a restart.
 
 Machines that install at the same time take turns. A *claim* to the turn is a join token whose secret nobody has. That
-is the one record in the log that expires by itself, and that members of 0.6.0 can store too.
+is the one record in the log that expires by itself.
 """
 
 import hashlib

@@ -30,11 +30,6 @@ class ClusterSecrets:
                 if self._nodes.client(node).get_cluster_key_node()["file_key_id"] != self.key_id:
                     lacking.append(node)
             except AdminApiError as error:
-                if error.status == HTTPStatus.NOT_FOUND:
-                    raise SetupError(
-                        f"node {node.name} runs a release that cannot take new secrets",
-                        hint=f"upgrade kingbus on every machine, and then run: {self._advise_install(machines)}",
-                    ) from error
                 raise NotYetError(
                     f"node {node.name} would keep the old cluster key: {error}", hint=advise_removal(node.host)
                 ) from error

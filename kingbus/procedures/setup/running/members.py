@@ -28,8 +28,6 @@ class Member:
     """Whether a bundle could describe it."""
     listener: str = ""
     """The address that replicas dial."""
-    is_upgraded: bool = True
-    """Whether it is newer than 0.6.0, and so knows demotions and the questions of the present haproxy.cfg."""
     version: str = ""
     reserve: int = 0
 
@@ -48,8 +46,6 @@ def plan_members(changes: Changes, members: Mapping[str, Member], *, moves_repli
     leaving = select_leaving(changes, members)
     staying = [each for each in joined.values() if each not in leaving]
     chosen = _choose_voters(changes, staying)
-    if not all(each.is_upgraded for each in joined.values()):
-        chosen += [each for each in staying if each.votes and each not in chosen]
     steps += [Step(Action.PROMOTE, e.name, f"give the node {e.name} a vote") for e in chosen if not e.votes]
     voters = {*chosen, *(each for each in joined.values() if each.votes)}
     losing = [*(each for each in staying if each.votes and each not in chosen), *leaving]

@@ -13,15 +13,6 @@ ALL_PROXIES: Final = "each proxy"
 KEEP_FILE_TEXT: Final = "Running proxies can keep their file. `kingbus status` says when they need a new one."
 
 
-def warn_of_new_proxy_file(cluster: ClusterState) -> str:
-    """Say why the proxies must not get a file of this release yet, or return ""."""
-    old = ", ".join(each.name for each in cluster.members.values() if each.is_up and not each.is_upgraded)
-    return old and (
-        f"Give no proxy the new haproxy.cfg until these nodes are upgraded, because they cannot answer it: {old}. "
-        "Until then, add new machines to the proxies' present file."
-    )
-
-
 def list_stranded_proxies(site: Site, cluster: ClusterState) -> Iterator[str]:
     """Describe the proxies that could not follow a failover once the folder's machines are retired."""
     return (f"the proxy at {proxy['address']} {fault}" for proxy, fault in _find_stranded(site, cluster))

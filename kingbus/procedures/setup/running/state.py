@@ -27,7 +27,6 @@ from kingbus.procedures.shared.upstreams import executed_at
 from kingbus.servers.errors import ServerConnectionLostError, ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.server import AdminServerConnection, OperatorAccount
-from kingbus.state.command import COMMAND_FORMAT_VERSION_MIN
 from kingbus.state.instances import DatabaseInstance
 from kingbus.state.promotion import OPEN
 
@@ -215,7 +214,6 @@ def read_members(nodes: SiteNodes) -> dict[str, Member]:
             and node.peer_url in each["peerURLs"]
             and node.admin_url in (each["adminURLs"] or [node.admin_url]),
             listener=str(listeners.get(node.name, "")),
-            is_upgraded=not 0 < ((row and row.get("log_version")) or 0) < COMMAND_FORMAT_VERSION_MIN,
             version=each.get("version") or "",
             reserve=measures["reserve_bytes"] if measures else 0,
         )

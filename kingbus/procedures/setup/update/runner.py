@@ -48,7 +48,6 @@ class Updated:
     """Whether a proxy needs the new file before `apply`."""
     due_proxies: str
     """Names the proxies that need the new file and a reload, if any do."""
-    proxy_warning: str
     installs: Sequence[Node]
     notes: Sequence[str]
 
@@ -134,7 +133,6 @@ class Update:
             step=_name_step(cluster) if before.site.kind.has_guards and not before.relay_proxy else "",
             proxies_come_first=any(proxies.list_stranded_proxies(site, cluster)),
             due_proxies=proxies.ALL_PROXIES if concerns_all else proxies.name_due_proxies(site, cluster),
-            proxy_warning=proxies.warn_of_new_proxy_file(cluster),
             installs=[e for e in site.nodes if e.name in joining or self._needs_bundle(e, folder, cluster)],
             notes=[*notes, *_list_notes(given.site, site, state)],
         )
@@ -328,8 +326,6 @@ def _list_notes(before: Site, site: Site, state: SiteState) -> Iterator[str]:
             yield f"the member {each.name} has addresses of its own, so it gets no bundle, and is not in haproxy.cfg"
         elif not each.is_up and each.name not in changes.new_nodes:
             yield f"the node {each.name} is down. If its machine is lost, give --replace or --remove {each.host}"
-    if old := ", ".join(each.name for each in cluster.members.values() if each.is_up and not each.is_upgraded):
-        yield f"an older release runs on {old}. To upgrade a machine, run `pip install` there before its `install`"
     if len(site.nodes) < 3:
         waiting = "commits" if site.kind.has_guards else "readers"
         yield f"with fewer than three nodes, {waiting} wait while a voter is down; add a machine"

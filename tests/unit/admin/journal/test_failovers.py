@@ -110,11 +110,6 @@ def test_journal_waits_a_limited_time_for_the_guards_failover_explanation() -> N
     assert Journal().promotion(found, 200 + FORGET_SUBJECT_AFTER_SECONDS) == []
 
 
-def test_journal_uses_the_leaders_failover_explanation_if_an_older_guard_sends_none() -> None:
-    found = replace(witnessed("begun"), guard_candidate_reasons=(), leader_candidate_reasons=REASONS)
-    assert Journal().promotion(found, 102)[1] == f"{REASONS[0]} (as the leader judges it; the guard gave no reasons)"
-
-
 def test_failover_downtime_includes_the_time_of_an_earlier_unfinished_promotion() -> None:
     journal = Journal()
     journal.promotion(witnessed("switched"), 102)

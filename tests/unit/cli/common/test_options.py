@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.cli.common.cluster_identity import ClusterIdentity, ExpectedCluster
+from kingbus.cli.common.cluster_identity import ClusterIdentity
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.output import print_stderr, print_stdout, show_fields
 
@@ -27,7 +27,7 @@ def test_token_is_not_sent_to_an_http_url_announced_over_https(tmp_path: Path) -
     token.chmod(0o600)
     via, announcer = (
         "https://n1.invalid",
-        ExpectedCluster(identity=ClusterIdentity(), all_members_report_identity=True),
+        ClusterIdentity(),
     )
     with pytest.raises(AdminApiError, match="would receive the token unencrypted"):
         create_admin_client("http://n2.invalid", token, via=via, announcer=announcer)

@@ -67,11 +67,9 @@ def test_failed_api_request_makes_the_health_check_report_degraded(
         ("/channels", 403),
         ("/channels", 404),
         ("/cluster/status", 403),
-        ("/cluster/status", 404),
-        ("/cluster/status", 405),
     ],
 )
-def test_old_node_versions_and_missing_privileges_are_not_reported_as_faults(
+def test_removed_channels_and_missing_privileges_are_not_reported_as_faults(
     monkeypatch: pytest.MonkeyPatch, capsys: Captured, path: str, status: int
 ) -> None:
     fail(monkeypatch, path, status)

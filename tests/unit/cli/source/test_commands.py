@@ -2,7 +2,6 @@
 
 import pytest
 
-from kingbus.admin.channels.source import SourceOperations
 from kingbus.cli.main import run_cli_command
 from kingbus.pb.command_pb2 import SourceConfig
 from tests.support.admin.running_api import RunningApi
@@ -62,20 +61,6 @@ def test_source_set_rejects_incomplete_settings_and_names_the_missing_option(api
         assert part in told
         assert told.count("\n") == 1
     assert api.pair.shared.state.source_config is None
-
-
-def test_source_set_on_an_older_member_requires_the_complete_config(
-    monkeypatch: pytest.MonkeyPatch, capsys: Captured
-) -> None:
-    """As its own command did. What changes a part of it has to wait for the upgrade."""
-    monkeypatch.delattr(SourceOperations, "change_stored")
-    monkeypatch.setenv("KINGBUS_SOURCE_PASSWORD", "hunter2")
-    with RunningApi() as api:
-        monkeypatch.setenv("KINGBUS_ADMIN", api.url)
-        assert run_cli_command(FIRST) == 0
-        assert list(stored(api).addresses) == ["h:1", "h:2"]
-        assert run_cli_command([*SET, "--semi-sync"]) == 1
-        assert "PATCH is not allowed" in capsys.readouterr().err
 
 
 def test_source_set_stores_the_group_replication_role_to_follow(api: RunningApi) -> None:

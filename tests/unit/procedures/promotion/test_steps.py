@@ -257,9 +257,6 @@ def test_new_source_does_not_wait_for_more_semi_sync_replicas_than_exist() -> No
     [
         ({"current_addr": "new:1", "retired": [{"mysql_addr": "old:1"}]}, True),
         ({"current_addr": "old:1", "retired": [{"mysql_addr": "older:1"}]}, False),
-        # 0.2.0, which names the candidate that it has tried last.
-        ({"current_addr": "new:1"}, False),
-        ({"current_addr": None, "mysql_addr": "new:1", "mysql_addrs": ["new:1", "old:1"]}, True),
     ],
 )
 def test_promotion_identifies_the_old_source_before_and_after_the_relay_switches(

@@ -32,7 +32,7 @@ def inspection(origin: VariableOrigin, *, is_on: bool, **fields: Any) -> ServerI
 
 
 def at_source(found: ServerInspection, *, semi_sync: bool = True) -> list[UnmetRequirement]:
-    status = cast("Any", {"semi_sync": semi_sync, "mysql_user": "relay"})
+    status = cast("Any", {"semi_sync": semi_sync, "mysql_user": "relay", "hosting": "own", "by_position": False})
     shortfalls = server_rules.list_unmet_source_requirements(found, ROW, status)
     return [each for each in shortfalls if "shop.tick" in each.text]
 
@@ -111,7 +111,13 @@ def test_advice_for_many_events_is_limited_and_says_so() -> None:
 )
 def test_source_is_opened_by_hand_only_if_nothing_comes_first(of_row: Any, of_status: Any) -> None:
     found = ServerInspection(server_state=replace(FACTS, guards=frozenset({"read_only"})))
-    status = {"status": "running", "semi_sync": True, "mysql_user": "relay"} | of_status
+    status = {
+        "status": "running",
+        "semi_sync": True,
+        "mysql_user": "relay",
+        "hosting": "own",
+        "by_position": False,
+    } | of_status
     shortfalls = server_rules.list_unmet_source_requirements(found, ROW | of_row, status)
     is_advised = any("read_only = OFF" in each.action for each in shortfalls)
     assert is_advised == (not of_row and not of_status)

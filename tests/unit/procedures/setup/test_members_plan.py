@@ -57,11 +57,6 @@ def test_a_dead_node_is_no_excuse_for_retiring_a_running_one():
         plan_members(changes(remove="bc"), cluster("abc", down="c"))
 
 
-def test_older_members_keep_their_votes():
-    members = {name: replace(each, is_upgraded=False) for name, each in cluster("abcde").items()}
-    assert [each.action for each in plan_members(changes(remove="e"), members)] == [Action.RETIRE_NODE]
-
-
 def test_a_plan_that_is_made_again_after_each_step_ends_and_never_loses_the_majority():
     finished = 0
     for voters, learners, down, add, remove in itertools.product(
