@@ -6,7 +6,7 @@ erases its data is held back. The first rule that matches wins.
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Final, cast
 
 from kingbus.api_types import FailoverReadinessData, SyncerStatusData
 from kingbus.health.checks.addresses import best_candidate
@@ -25,7 +25,9 @@ from kingbus.texts import add_channel_option_to_commands, format_promotion_comma
 
 _RISKY_EFFECTS: Final = frozenset({Effect.CHANGES_ROLE, Effect.ERASES})
 _DATABASE_SERVERS: Final = frozenset({SubjectKind.SOURCE, SubjectKind.SERVER, SubjectKind.REPLICA})
-_NO_GUARDS: Final[FailoverReadinessData] = {"is_guarded": False, "guards": [], "candidate": None, "obstacle": ""}
+_NO_GUARDS: Final = cast(
+    "FailoverReadinessData", {"is_guarded": False, "guards": [], "candidate": None, "obstacle": ""}
+)
 _IF_STUCK: Final = "If this lasts for minutes, read the guard's output"
 _END_PAUSE: Final = "Only when that work is done, repeat the maintenance command with off, not on"
 _SEE_MANUAL: Final = "If it will not return, see 'The source is dead' in the manual"

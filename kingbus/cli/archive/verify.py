@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, TypedDict
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.api_types import AcceptedGapData, ArchiveFaultData, ArchiveToVerifyData
+from kingbus.api_types import AcceptedGapData, ArchiveToVerifyData
 from kingbus.archive.catalogue import ArchivedFileCatalogue
 from kingbus.archive.errors import ArchiveStorageError, DamagedObjectError
 from kingbus.archive.verify import (
@@ -36,7 +36,7 @@ class ArchiveVerificationResult(TypedDict):
 
     files: int
     bytes: int
-    faults: list[ArchiveFaultData]
+    faults: list[dict[str, str]]
     gaps: list[AcceptedGapData]
 
 
@@ -128,7 +128,7 @@ def verify_all_archived_files(archive: VerifiableArchive) -> ArchiveVerification
     """
     listed = archive.files()
     files, missing = listed["files"], {each["file"] for each in listed["faults"] if each.get("is_missing")}
-    faults: list[ArchiveFaultData] = [{"file": each["file"], "problem": each["problem"]} for each in listed["faults"]]
+    faults = [{"file": each["file"], "problem": each["problem"]} for each in listed["faults"]]
     read = 0
     with show_progress_bar(total=sum(file["size"] for file in files)) as update:
 

@@ -1,11 +1,11 @@
 """Defines the `kingbus ca` subcommands, which show and rotate the cluster's built-in certificate authority."""
 
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
-from kingbus.api_types import AuthorityData
 from kingbus.cli.ca import client_certificates
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
@@ -33,6 +33,7 @@ def show(
     as_json: JsonOutputOption = False,
 ) -> None:
     """Print the cluster's CA certificate (PEM) and its fingerprint, for use with --ca or in other TLS clients."""
+    found: Mapping[str, Any]
     if config is None:
         with create_admin_client(admin, token_file) as api:
             found = api.get_authority()
@@ -45,7 +46,7 @@ def show(
     print_stdout(*found["certificate"].rstrip().splitlines())
 
 
-def _derive_ca_from_local_cluster_key(file: Path) -> AuthorityData:
+def _derive_ca_from_local_cluster_key(file: Path) -> dict[str, str]:
     """Compute the cluster's CA certificate and fingerprint from the cluster key of the node whose configuration is in
     `file`, without contacting any node. Raises SecretError if the key cannot be read.
     """

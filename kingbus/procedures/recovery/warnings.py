@@ -16,7 +16,6 @@ from kingbus.procedures.recovery.target_status import RestoredServerError
 from kingbus.recovery.dependence import ANY_TABLE
 from kingbus.recovery.left_out import has_too_many_gtids_to_list, named
 from kingbus.recovery.plan import format_gtid_set
-from kingbus.search.question import transactions
 from kingbus.statements.statement import CHANGE_KIND_DDL, QualifiedTableName
 from kingbus.texts import escape_and_truncate
 
@@ -115,9 +114,7 @@ def gtids_depending_on_skipped(plan: RecoveryPlanData) -> GtidSet:
     """Return the GTIDs of the later transactions that, according to the recovery plan, depend on a transaction which
     the recovery skips (`--without`), for example by updating the same rows.
     """
-    if "dependent_gtid_set" in plan:
-        return GtidSet.parse(plan["dependent_gtid_set"])
-    return transactions(",".join(transaction["gtid"] for stop in plan["stops"] for transaction in stop["later"]))
+    return GtidSet.parse(plan["dependent_gtid_set"])
 
 
 def reject_dependent_transactions(plan: RecoveryPlanData) -> None:

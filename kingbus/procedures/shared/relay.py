@@ -46,7 +46,13 @@ API_REQUEST_SECONDS_MAX: Final = 10.0
 REACHABILITY_TEST_SECONDS_MAX: Final = 0.8
 _HTTP_FORBIDDEN: Final = 403
 _HTTP_NOT_FOUND: Final = 404
-_EMPTY_SOURCE_RECORD: Final[RetiredData] = {"mysql_addr": "", "server_uuid": "", "semi_sync": None}
+_EMPTY_SOURCE_RECORD: Final[RetiredData] = {
+    "mysql_addr": "",
+    "server_uuid": "",
+    "semi_sync": None,
+    "awaits_rejoin": False,
+    "lost_at": None,
+}
 
 
 class PromotionRelayClient:
@@ -331,6 +337,7 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
     """
     present, retired = status["current_addr"] or status["mysql_addr"], status["retired"]
     own: RetiredData = {
+        **_EMPTY_SOURCE_RECORD,
         "mysql_addr": present,
         "server_uuid": status.get("source_uuid") or "",
         "semi_sync": status.get("source_semi_sync"),

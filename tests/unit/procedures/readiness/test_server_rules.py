@@ -104,7 +104,7 @@ def test_advice_for_many_events_is_limited_and_says_so() -> None:
         ({"is_unexamined": True}, {}),
         ({}, {"status": "connecting"}),
         ({}, {"by_position": True}),
-        ({}, {"last_binlog_file": "e2-mysql-bin-changelog.000007"}),
+        ({}, {"hosting": "presumed"}),
         ({}, {"failover": {"is_guarded": True}}),
         ({}, {"problems": [{"code": "promotion-open"}]}),
     ],
