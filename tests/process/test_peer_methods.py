@@ -31,6 +31,7 @@ from kingbus.security.authority import (
     MemberCertificateIdentity,
 )
 from kingbus.security.secrets import ClusterKeyring
+from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX
 from kingbus.transport.call import CallReply, call_url
 from kingbus.transport.errors import HelloRefusedError, PeerUnreachableError
 from kingbus.transport.tls import client_context
@@ -121,6 +122,7 @@ async def test_each_peer_method_admits_only_authorized_callers(node: KingbusNode
             member_id=member_id,
             cluster=Cluster(cluster_id=of),
             random=random.Random(1),
+            command_version=COMMAND_FORMAT_VERSION_MAX,
             security=PeerTlsConnector(
                 MemberCertificateIdentity(cluster_id=of, member_id=member_id, role=MEMBER_ORGANIZATIONAL_UNIT),
                 secret=lambda: secret,
