@@ -647,15 +647,9 @@ class ChangeUsers(Body):
     accepts_cascades: StrictBool | None = None
     """If null, the stored value stays, unless `tables` changes."""
     has_wildcards: StrictBool = False
-    """True if the patterns in `tables` contain wildcards or exclusions. The field exists so that a leader running
-    kingbus 0.4.0 rejects the request for its unknown field, instead of storing patterns that it cannot check.
-    """
+    """Ignored, like the next two. Members of 0.9.0 send them."""
     has_login_tokens: StrictBool = False
-    """True if the account in `queries` logs in with tokens. Like `has_wildcards`, it makes an older leader refuse."""
     has_long_password: StrictBool = False
-    """True if the password in `queries` has more than 4 KiB. An older leader would store it, but could never encrypt it
-    anew, so this field makes it refuse too.
-    """
     is_of_files: StrictBool = False
     """True if the request is made for the configuration's `users`. It then touches no user that a command has made."""
 

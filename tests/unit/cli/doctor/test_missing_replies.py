@@ -78,9 +78,6 @@ def test_removed_channels_and_missing_privileges_are_not_reported_as_faults(
 
 
 def test_a_connected_member_that_does_not_answer_is_reported_as_degraded(api: RunningApi, capsys: Captured) -> None:
-    """Unlike one of an older version, which lacks the call."""
-    api.pair.transport.status[api.pair.n1.node.id] = None
-    assert checked(capsys)[0] == 0
     del api.pair.transport.status[api.pair.n1.node.id]
     assert checked(capsys) == (1, "DEGRADED no answer from n1")
 
