@@ -14,15 +14,15 @@ from kingbus.binlog.errors import (
     TruncatedTransactionError,
     UpstreamGapError,
 )
-from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import BINLOG_FILE_MAGIC, FIRST_EVENT_POSITION
-from kingbus.binlog.ingest import BinlogStreamParser, IngestedBatch, ResumePoint
+from kingbus.binlog.ingest import BinlogStreamParser, IngestedBatch
 from kingbus.relay.served_batch import DecodedEventBatch, extract_event_bytes
 from kingbus.retention.gate import PAUSE_SECONDS_MAX
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceUnreachableError
 from kingbus.servers.server_info import SourceInfo
 from kingbus.servers.wire.commands import build_dump_from_file_start
+from kingbus.source.choice.dumps import build_resume_point
 from kingbus.source.choice.inquiry import generate_temporary_server_id
 
 _FINAL_ERRORS: Final = (
@@ -127,21 +127,7 @@ class SourceFileReader:
 
     def _create_parser(self, info: SourceInfo) -> BinlogStreamParser:
         """Create a parser that checks the events, but not their GTIDs: the relay has judged those before."""
-        point = ResumePoint(
-            channel=0,
-            epoch=self._row.epoch,
-            session=0,
-            by_position=False,
-            file_name="",
-            position=0,
-            executed=GtidSet(),
-            file_created=0,
-            file_start=None,
-            last_transaction=None,
-            dump_position=0,
-            gtid_mode=False,
-            follows_place=True,
-            may_repeat_gtids=True,
-        )
         has_crc = info.checksum != "NONE"
-        return BinlogStreamParser(point, first_rotate_has_crc=has_crc, is_numbered=not self._is_compressed)
+        return BinlogStreamParser(
+            build_resume_point(), first_rotate_has_crc=has_crc, is_numbered=not self._is_compressed
+        )

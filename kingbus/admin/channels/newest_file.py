@@ -12,8 +12,8 @@ from kingbus.errors import KingbusError
 from kingbus.health.table import get_problem_kind
 from kingbus.replicas.dump.closed_files import NewestSourceFile, SourceFile
 from kingbus.servers.errors import SourceRefusedError
+from kingbus.source.choice.dumps import has_begun_binlog_file
 from kingbus.source.choice.inquiry import SourceLoginParameters
-from kingbus.source.choice.samples import has_begun_binlog_file
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.relay_state import RelayState
 from kingbus.state.rising_names import get_next_file_name

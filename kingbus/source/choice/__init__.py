@@ -10,7 +10,9 @@
 | `columns`, `recent_tables` | whether two servers log a table with columns that connectors decode alike |
 | `place/` | where a relay without GTIDs goes on at a new server |
 | `history` | the record of a history that differs, and its remedies |
-| `inquiry`, `proof`, `samples` | ask a server until there is a decision; compare transactions |
+| `inquiry`, `proof` | ask a server until there is a decision; compare transactions |
+| `dumps`, `transactions` | read a server's binary log; the transactions of a batch, as arrays |
+| `samples`, `probe` | one transaction from the relay's log, and from a server's |
 | `weighing` | which transactions need a decision at a change of primary, in both modes |
 | `later_ddl` | whether the old source has logged DDL since a new source's errant additions |
 | `own_transactions`, `own_reader` | what a new or former source's own transactions change, and reading them there |
@@ -18,7 +20,7 @@
 | `copies` | whether a copy tool may have filled a new source, and what a left-out copy stands for |
 | `unshared`, `stored_weights` | what a new source or the readers go on without, and weighing it in the relay's log |
 | `waived` | recognizes a restored server that has used waived GTIDs again |
-| `bookmarks`, `shortcut` | fetch a transaction from a known place in a binlog file |
+| `bookmarks` | known places in a server's log, from which a transaction can be fetched |
 | `handover` | carries a failover's comparison over to the new session |
 | `fallback` | uses a spare connection when a login fails or hangs |
 | `candidates` | decides for a server that an operator names |

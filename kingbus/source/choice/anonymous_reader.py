@@ -13,8 +13,8 @@ from kingbus.servers.errors import SourceBusyError, SourceRefusedError
 from kingbus.servers.reader import ServerQueries
 from kingbus.servers.server_info import FILE_POSITION_MODE, SourceInfo
 from kingbus.source.choice.anonymous_part import AnonymousPart, AnonymousPartFinder, ListedEvent
+from kingbus.source.choice.dumps import ServerAccess
 from kingbus.source.choice.inputs import RelaySourceState
-from kingbus.source.choice.own_reader import ServerReconnector
 from kingbus.state.by_position import gtids_by_position
 from kingbus.state.rising_names import get_next_file_name
 from kingbus.texts import quote_sql_string
@@ -52,11 +52,11 @@ class AnonymousPartReader:
         """Return whether the server's log was reset since it was listed."""
         return not info.gtid_executed.contains(self.part.gtids.union(self.part.through_file))
 
-    async def read(self, reach: ServerReconnector, seconds: float) -> None:
+    async def read(self, access: ServerAccess, seconds: float) -> None:
         """List on, and update `part`. What the server refuses to list stays unread. Raises KingbusError."""
         with trio.move_on_after(min(seconds, LISTING_SECONDS_MAX)):
             async with self._lock:
-                connection, _ = await reach()
+                connection, _ = await access.reach()
                 with closing(connection), suppress(SourceRefusedError):
                     # A statement may have bytes that are no text.
                     await connection.run_queries_in_thread(lambda it: it.rows("SET character_set_results = binary"))

@@ -11,6 +11,9 @@ from typing import Final, TypeAlias
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EventHeader
+from kingbus.binlog.mariadb_gtid import MARIADB
+from kingbus.mysql.versions import parse_server_version
+from kingbus.servers.reader import ServerQueries
 from kingbus.source.choice.content import ComparableTransactionPrefix
 from kingbus.source.choice.flavors.server_sets import Gtid
 
@@ -75,6 +78,23 @@ class Bookmarks:
     def clear(self) -> None:
         self._ends.clear()
         self._transactions.clear()
+
+
+def takes_bookmarks(version: str) -> bool:
+    """Return whether bookmarks help. MariaDB 11.4 has its own index; MySQL 5.6 ignores them."""
+    parsed = parse_server_version(version)
+    return parsed.numbers < (11, 4) if parsed.is_mariadb else parsed.is_mysql_at_least(5, 7)
+
+
+def query_binlog_end(server: ServerQueries, *, flavor: str) -> BinlogPlace | None:
+    """Return where the server's binary log ends, or None if the account may not see it. Blocks."""
+    if flavor == MARIADB:
+        # These need no privilege, unlike SHOW MASTER STATUS.
+        status = server.show_global_values("STATUS LIKE 'Binlog_snapshot%'")
+        file = status.get("binlog_snapshot_file")
+        return (file, int(status["binlog_snapshot_position"])) if file else None
+    rows = server.run_first_accepted_statement("SHOW BINARY LOG STATUS", "SHOW MASTER STATUS")
+    return (str(rows[0]["File"]), int(rows[0]["Position"])) if rows else None
 
 
 def bookmark_at_source(stored: ComparableTransactionPrefix, file: str) -> Bookmark | None:

@@ -31,6 +31,7 @@ from kingbus.source.choice.columns import ColumnDifference, compare_columns, rea
 COMPARED_TRANSACTION_BYTES_MAX: Final = 64 << 10
 """When two transactions with the same GTID are compared, only this many bytes at their beginning are examined."""
 
+_EVENT_BYTES_MAX: Final = 2 * COMPARED_TRANSACTION_BYTES_MAX
 _FINGERPRINT_BYTES: Final = 1024
 _STATEMENT, _UNREADABLE = "statement", "unreadable"
 _KINDS_WITH_OLD_ROWS: Final = frozenset(
@@ -216,6 +217,11 @@ class TransactionSampleBuilder:
             self._changes[-1] = replace(last, row_format=b"", data=b"")
         else:
             self._changes[-1] = replace(last, data=(last.data + change.data)[:COMPARED_TRANSACTION_BYTES_MAX])
+
+
+def strip_checksum_and_truncate(event: bytes | memoryview, crc_bytes: int) -> bytes:
+    """Return an event without its checksum, truncated if it is large."""
+    return bytes(event[: min(len(event) - crc_bytes, _EVENT_BYTES_MAX)])
 
 
 def _parse_table_name_and_column_types(event: bytes) -> tuple[bytes, bytes]:

@@ -5,33 +5,24 @@ before it took over.
 """
 
 import contextlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import trio
 
-from kingbus.binlog.event_types import GTID_EVENT_TYPES, EventType
-from kingbus.binlog.events import FormatDescription, decode_previous_gtids
+from kingbus.binlog.errors import SourceStreamError
+from kingbus.binlog.event_types import GTID_EVENT_TYPES
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET, FIRST_EVENT_POSITION
-from kingbus.binlog.mariadb import decode_gtid_list
+from kingbus.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.errors import KingbusError
-from kingbus.mysql.constants import DumpFlag
 from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.servers.connection import SourceConnection
-from kingbus.servers.server_info import SourceInfo
-from kingbus.servers.wire.commands import build_dump_by_gtid_set_command, by_position
 from kingbus.source.choice.content import ComparableTransactionPrefix, TransactionSampleBuilder
 from kingbus.source.choice.differences import find_possibly_errant_gtids, find_purged_own_gtids
+from kingbus.source.choice.dumps import ServerAccess, read_oldest_file_start, request_only
 from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.inputs import CandidateServerReport, RelaySourceState
-from kingbus.source.choice.samples import (
-    DumpPacketReader,
-    find_last_stored_transaction,
-    find_stored_transaction,
-    strip_checksum_and_truncate,
-)
+from kingbus.source.choice.samples import find_last_stored_transaction, find_stored_transaction
 from kingbus.state.choice import decode_optional_gtid_set, select_gtids_written_by
 from kingbus.state.copies import Copy
 
@@ -41,19 +32,14 @@ SEARCHED_TRANSACTIONS_MAX: Final = 1000
 
 
 async def find_copied_transactions(
-    relay: ChannelBinlogReader,
-    known: RelaySourceState,
-    info: SourceInfo,
-    reach: Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]],
-    *,
-    server_id: int,
+    relay: ChannelBinlogReader, known: RelaySourceState, access: ServerAccess
 ) -> GtidSet | None:
     """Return the own transactions of a server that has nothing to compare, unless they follow the relay's.
 
     They do if the server has logged the relay's transactions before, and purged them. Merely listing these GTIDs is
     enough only at a server that logs nothing which it replicates, or that the cluster has on record.
     """
-    sets = create_server_gtid_comparer(info)
+    info, sets = access.info, create_server_gtid_comparer(access.info)
     own = select_gtids_written_by(info.server_uuid, find_possibly_errant_gtids(known, info))
     accepted = select_gtids_written_by(info.server_uuid, known.accepted_errant_gtids)
     own, accepted = (each.subtract(sets.select_purged_gtids(each)) for each in (own, accepted))
@@ -62,7 +48,7 @@ async def find_copied_transactions(
     shared = info.gtid_executed.intersect(known.executed)
     if not shared:
         return own
-    if shared.subtract(info.gtid_purged) or shared.overlaps(await _read_oldest_previous_gtids(reach, server_id)):
+    if shared.subtract(info.gtid_purged) or shared.overlaps(await _read_oldest_previous_gtids(access)):
         return None
     is_listed = info.address != known.choice.address and info.address in known.config.addresses
     is_recorded = is_listed or any(each.identity == info.server_uuid.lower() for each in known.choice.instances)
@@ -71,65 +57,37 @@ async def find_copied_transactions(
     if info.flavor != MARIADB:
         with trio.move_on_after(SEARCH_SECONDS_MAX), contextlib.suppress(KingbusError):
             last = await find_last_stored_transaction(relay, _has_application_changes)
-            if last and _has_begun_before(last[0], await _read_last_transactions(reach, own, server_id)):
+            if last and _has_begun_before(last[0], await _read_last_transactions(access, own)):
                 return own
     return None
 
 
-async def _read_oldest_previous_gtids(
-    reach: Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]], server_id: int
-) -> GtidSet:
+async def _read_oldest_previous_gtids(access: ServerAccess) -> GtidSet:
     """Read what the server had logged before its oldest file. That has no GTID which was only added to a variable."""
-    connection, _ = await reach()
-    with contextlib.closing(connection):
-        await connection.start_dump(
-            *by_position("", FIRST_EVENT_POSITION, server_id=server_id, flags=DumpFlag.NON_BLOCK)
-        )
-        packets, crc_bytes = DumpPacketReader(connection, "its oldest file"), 0
-        while (payload := await packets.read_next_packet())[:1] == b"\0" and len(payload) > EVENT_HEADER_BYTES:
-            kind, event = payload[1 + EVENT_TYPE_OFFSET], payload[1:]
-            if kind == EventType.FORMAT_DESCRIPTION:
-                crc_bytes = FormatDescription.decode(event).crc_bytes
-            elif kind == EventType.PREVIOUS_GTIDS:
-                return decode_previous_gtids(event, crc_bytes=crc_bytes)
-            elif kind == EventType.GTID_LIST:
-                return decode_gtid_list(event, crc_bytes=crc_bytes)
-            elif kind in GTID_EVENT_TYPES:
-                break
+    with contextlib.suppress(SourceStreamError):
+        return decode_optional_gtid_set((await read_oldest_file_start(access)).file_start.previous_gtids)
     return GtidSet()
 
 
-async def is_left_out_no_copy(
-    relay: ChannelBinlogReader,
-    known: RelaySourceState,
-    reach: Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]],
-    *,
-    server_id: int,
-) -> bool:
+async def is_left_out_no_copy(relay: ChannelBinlogReader, known: RelaySourceState, access: ServerAccess) -> bool:
     """Return whether the transactions to leave out are shown to be no copy of those that are being given up."""
     given_up = decode_optional_gtid_set(known.choice.giving_up)
     if given_up and known.left_out_gtids:
         with trio.move_on_after(SEARCH_SECONDS_MAX), contextlib.suppress(KingbusError):
             firsts = [await find_stored_transaction(relay, uuid, tag, first) for uuid, tag, first, _ in given_up.runs()]
-            if all(firsts) and (logged := await _read_last_transactions(reach, known.left_out_gtids, server_id)):
+            if all(firsts) and (logged := await _read_last_transactions(access, known.left_out_gtids)):
                 return not may_repeat([each[0] for each in firsts if each], logged)
     return False
 
 
-async def find_table_beyond_relay(
-    relay: ChannelBinlogReader,
-    known: RelaySourceState,
-    reach: Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]],
-    *,
-    server_id: int,
-) -> str:
+async def find_table_beyond_relay(relay: ChannelBinlogReader, known: RelaySourceState, access: ServerAccess) -> str:
     """Return a table in which the copy to leave out goes on after the relay's last change, or "" if none is found."""
     given_up = decode_optional_gtid_set(known.choice.giving_up)
     if given_up and known.left_out_gtids:
         with trio.move_on_after(SEARCH_SECONDS_MAX), contextlib.suppress(KingbusError):
             last = await find_last_stored_transaction(relay, _has_application_changes)
             if last and given_up.contains_gtid(*last[0].gtid):
-                logged = await _read_last_transactions(reach, known.left_out_gtids, server_id)
+                logged = await _read_last_transactions(access, known.left_out_gtids)
                 return select_table_beyond(last[0], logged)
     return ""
 
@@ -190,24 +148,17 @@ def _commit_time(sample: ComparableTransactionPrefix) -> int:
     return sample.original_commit_microseconds or sample.event_timestamp * 1_000_000
 
 
-async def _read_last_transactions(
-    reach: Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]], own: GtidSet, server_id: int
-) -> list[ComparableTransactionPrefix]:
+async def _read_last_transactions(access: ServerAccess, own: GtidSet) -> list[ComparableTransactionPrefix]:
     """Read the last transactions of `own`. Return none unless all have arrived."""
     uuid, tag, first, last = list(own.runs())[-1]
     wanted = GtidSet()
     wanted.add(uuid, tag, max(first, last - SEARCHED_TRANSACTIONS_MAX + 1), last)
     builders: list[TransactionSampleBuilder] = []
-    connection, now = await reach()
-    with contextlib.closing(connection):
-        had = now.gtid_executed.union(now.gtid_owned).subtract(wanted)
-        await connection.start_dump(*build_dump_by_gtid_set_command(had, server_id=server_id, flags=DumpFlag.NON_BLOCK))
-        packets, crc_bytes, is_open = DumpPacketReader(connection, "a transaction of its own"), 0, False
-        while (payload := await packets.read_next_packet())[:1] == b"\0" and len(payload) > EVENT_HEADER_BYTES:
-            kind, event = payload[1 + EVENT_TYPE_OFFSET], strip_checksum_and_truncate(payload[1:], crc_bytes)
-            if kind == EventType.FORMAT_DESCRIPTION:
-                crc_bytes = FormatDescription.decode(payload[1:]).crc_bytes
-            elif kind in GTID_EVENT_TYPES:
+    async with access.connect("a transaction of its own") as (dump, now):
+        await dump.start(request_only(wanted, now))
+        is_open = False
+        while event := await dump.read_event():
+            if event[EVENT_TYPE_OFFSET] in GTID_EVENT_TYPES:
                 if len(builders) == wanted.count():
                     break
                 builders.append(TransactionSampleBuilder(event, server_version=now.version))

@@ -53,7 +53,7 @@ from kingbus.servers.session_plan import (
 from kingbus.servers.wire.tls import forbid_clear_text
 from kingbus.source.choice.anonymous_part import AnonymousPart
 from kingbus.source.choice.anonymous_reader import AnonymousPartReader, may_have_anonymous_part
-from kingbus.source.choice.bookmarks import BinlogPlace, Bookmarks
+from kingbus.source.choice.bookmarks import BinlogPlace, Bookmarks, query_binlog_end, takes_bookmarks
 from kingbus.source.choice.codes import SourceDecisionCode
 from kingbus.source.choice.decision import SourceDecision, decide_source_action
 from kingbus.source.choice.differences import (
@@ -61,6 +61,7 @@ from kingbus.source.choice.differences import (
     find_possibly_errant_gtids,
     find_recorded_harmless_gtids,
 )
+from kingbus.source.choice.dumps import ServerAccess
 from kingbus.source.choice.fallback import ConnectionWithInfo, SpareConnectionFallback, SpareConnectionGetter
 from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.flavors.mariadb import include_unlogged_applied_gtids
@@ -74,12 +75,11 @@ from kingbus.source.choice.inputs import (
 from kingbus.source.choice.later_ddl import LaterDdlReader
 from kingbus.source.choice.own_reader import FORMER_READ_SECONDS, OwnTransactionReader
 from kingbus.source.choice.own_transactions import OwnTransactions
-from kingbus.source.choice.place.finder import PlaceFinder, ServerAccess
+from kingbus.source.choice.place.finder import PlaceFinder
 from kingbus.source.choice.place.verdict import Outcome, PlaceRequest, PlaceVerdict, ServerFacts
 from kingbus.source.choice.proof import TransactionHistoryComparer
 from kingbus.source.choice.recent_tables import allot_seconds
 from kingbus.source.choice.records import SourceChoiceStore
-from kingbus.source.choice.shortcut import query_binlog_end, takes_bookmarks
 from kingbus.source.choice.stored_weights import are_stored_transactions_harmless
 from kingbus.source.choice.unshared import find_gtids_never_to_arrive
 from kingbus.source.choice.wrong_server import is_still_at_place, revise_for_wrong_server
@@ -624,10 +624,13 @@ class SourceExaminer:
         return replace(found, source_decision=decision)
 
     def access_server(self, login: SourceLoginParameters, info: SourceInfo) -> ServerAccess:
-        """Return a way to dump the log of the server that `info` describes."""
+        """Return a way to dump the log of the server that `info` describes, which takes no spare connection."""
+        return self._access(replace(login, spare_connection_fallback=None), info)
+
+    def _access(self, login: SourceLoginParameters, info: SourceInfo) -> ServerAccess:
         return ServerAccess(
             info=info,
-            reach=partial(self.reach, replace(login, spare_connection_fallback=None), info),
+            reach=partial(self.reach, login, info),
             dump_server_id=generate_temporary_server_id(),
             is_compressed=bool(login.config.compression),
         )
@@ -708,11 +711,9 @@ class SourceExaminer:
                 suspects = select_gtids_written_by(now.server_uuid, suspects)
             own = await reader.read(
                 known,
-                now,
-                partial(self.reach, login, now),
+                self._access(login, now),
+                errant,
                 suspects=suspects.subtract(find_recorded_harmless_gtids(known, now)),
-                errant=errant,
-                server_id=generate_temporary_server_id(),
                 seconds=min(seconds, FORMER_READ_SECONDS) if is_final else seconds,
                 stops_at_change=is_final,
                 differences=(examined.report.proof or HistoryComparison()).other_columns,
@@ -736,10 +737,7 @@ class SourceExaminer:
             return {}
         gtids = find_accepted_gtids_to_relay(known, info).union(find_possibly_errant_gtids(known, info))
         gtids = gtids.subtract(known.left_out_gtids)
-        reach, server_id = partial(self.reach, login, info), generate_temporary_server_id()
-        own = await OwnTransactionReader().read(
-            known, info, reach, suspects=gtids, errant=gtids, server_id=server_id, seconds=seconds
-        )
+        own = await OwnTransactionReader().read(known, self._access(login, info), gtids, seconds=seconds)
         return collect_redefined_columns(own.redefinitions)
 
     async def _add_later_ddl(
@@ -772,17 +770,9 @@ class SourceExaminer:
         self, login: SourceLoginParameters, info: SourceInfo, gtids: GtidSet, *, seconds: float
     ) -> GtidSet:
         """Read a server's last transactions `gtids` up to the first change, and return the harmless ones."""
-        own = select_gtids_written_by(info.server_uuid, gtids)
-        found = await OwnTransactionReader().read(
-            self.collect_relay_source_state(login),
-            info,
-            partial(self.reach, login, info),
-            suspects=own,
-            errant=own,
-            server_id=generate_temporary_server_id(),
-            seconds=seconds,
-            stops_at_change=True,
-        )
+        known, own = self.collect_relay_source_state(login), select_gtids_written_by(info.server_uuid, gtids)
+        access = self._access(login, info)
+        found = await OwnTransactionReader().read(known, access, own, seconds=seconds, stops_at_change=True)
         return found.harmless
 
     async def _query_server_and_decide_usability(
@@ -925,7 +915,7 @@ class SourceExaminer:
             if len(self._anonymous_readers) > BOOKMARKED_SERVERS_MAX:
                 self._anonymous_readers.clear()
             self._anonymous_readers[info.server_instance_key] = AnonymousPartReader(known, info)
-        await self._anonymous_readers[info.server_instance_key].read(partial(self.reach, login, info), seconds)
+        await self._anonymous_readers[info.server_instance_key].read(self._access(login, info), seconds)
 
     def _should_requery_lagging_server(self, found: ServerExamination, context: SourceDecisionContext) -> bool:
         """Return whether the server lacks some of the relay's transactions, so that it should be queried again after a
@@ -1005,17 +995,15 @@ class SourceExaminer:
         one connection.
         """
         unused = [(connection, info)]
-        again = partial(self.reach, login, info)
+        access = self._access(login, info)
 
         async def reach() -> tuple[SourceConnection, SourceInfo]:
-            return unused.pop() if unused else await again()
+            return unused.pop() if unused else await access.reach()
 
         prover = TransactionHistoryComparer(
             self._relay,
             known,
-            info,
-            reach,
-            server_id=generate_temporary_server_id(),
+            replace(access, reach=reach),
             bookmarks=self._bookmarks_of(info),
             table_seconds=table_seconds,
         )

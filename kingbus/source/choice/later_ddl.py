@@ -12,14 +12,14 @@ import trio
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.ingest import IngestedBatch
 from kingbus.errors import KingbusError
-from kingbus.pb.command_pb2 import FileStart
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.source.choice.content import ComparableTransactionPrefix
+from kingbus.source.choice.dumps import ServerAccess, read_log
 from kingbus.source.choice.flavors.server_sets import Gtid
 from kingbus.source.choice.own_transactions import LaterDdl, LogPlace
-from kingbus.source.choice.place.finder import ServerAccess, build_resume_point, read_log, split_batch
 from kingbus.source.choice.place.served_dml import ServedDmlReader
-from kingbus.source.choice.place.transactions import TransactionSplitter
+from kingbus.source.choice.transactions import Transactions
+from kingbus.state.contents import copy_protobuf_message
 
 SECONDS_MAX: Final = 20.0
 _STATEMENTS_MAX: Final = 10_000
@@ -52,16 +52,11 @@ class LaterDdlReader:
         return next((text for gtid, text in self._found.items() if served.contains_gtid(*gtid)), "")
 
     async def _read_on(self, access: ServerAccess, served: GtidSet) -> None:
-        splitter = TransactionSplitter(FileStart(checksum_algorithm=self._next.checksum_algorithm))
-
-        def take(batch: IngestedBatch) -> bool:
-            nonlocal splitter
+        def take(batch: IngestedBatch, parts: list[Transactions]) -> bool:
             meta, place = batch.meta, self._next
             if meta.HasField("file_start"):
-                start = meta.file_start
-                splitter = TransactionSplitter(start)
-                place = LogPlace(meta.file_name, meta.start_position, start.created, start.checksum_algorithm)
-            for part in split_batch(splitter, batch):
+                place = LogPlace(meta.file_name, meta.start_position, copy_protobuf_message(meta.file_start))
+            for part in parts:
                 is_replicated = part.origins != access.info.server_id
                 self._served_since = part.find_earliest_second(is_replicated, self._served_since)
                 for number, text in part.iter_dependent(np.ones(len(part), np.bool_)):
@@ -72,4 +67,4 @@ class LaterDdlReader:
             self._next = place._replace(position=meta.visible_position) if meta.visible_packets else place
             return len(self._found) < _STATEMENTS_MAX
 
-        await read_log(access, build_resume_point(self._next.file, self._next.position, self._next.created), take)
+        await read_log(access, take, self._next)

@@ -5,44 +5,34 @@ the last harmless transaction unchanged, because a server that was reset or rest
 """
 
 import contextlib
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeAlias
+from typing import Final
 
 import trio
 
 from kingbus.binlog.event_types import GTID_EVENT_TYPES, EventType
-from kingbus.binlog.events import FormatDescription
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET, FIRST_EVENT_POSITION, EventHeader
-from kingbus.binlog.mariadb import decode_gtid_list
+from kingbus.binlog.header import EVENT_TYPE_OFFSET, FIRST_EVENT_POSITION
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.binlog.mariadb_order import last_sequence_by_server
 from kingbus.errors import KingbusError
-from kingbus.mysql.constants import DumpFlag
-from kingbus.servers.connection import SourceConnection
 from kingbus.servers.server_info import SourceInfo
-from kingbus.servers.wire.commands import by_position
 from kingbus.source.choice.anonymous_part import AnonymousPart
 from kingbus.source.choice.columns import ColumnDifference
 from kingbus.source.choice.content import ComparableTransactionPrefix
+from kingbus.source.choice.dumps import Dump, DumpRequest, ServerAccess, request_only
 from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.flavors.mariadb import find_position_before_own_gtids
 from kingbus.source.choice.inputs import RelaySourceState
 from kingbus.source.choice.own_transactions import LogPlace, OwnTransactions, OwnTransactionSorter
-from kingbus.source.choice.samples import DumpPacketReader, build_dump_past, locate_event, strip_checksum_and_truncate
 
 BRIEF_READ_SECONDS: Final = 0.5
 """The limit when candidates are ranked, for which a guard may wait. A brief read that finds nothing is not repeated."""
 READ_SECONDS_MAX: Final = 60.0
 FORMER_READ_SECONDS: Final = 3.0
 """The limit at a server that may be a second writer, which the status must show soon."""
-
-ServerReconnector: TypeAlias = Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]]
-"""A callback that opens a new connection to the server whose transactions are being compared with the relay's, and
-returns the connection with that server's current identity and GTID sets.
-"""
 
 
 class OwnTransactionReader:
@@ -67,13 +57,11 @@ class OwnTransactionReader:
     async def read(
         self,
         known: RelaySourceState,
-        info: SourceInfo,
-        reach: ServerReconnector,
-        *,
-        suspects: GtidSet,
+        access: ServerAccess,
         errant: GtidSet,
-        server_id: int,
+        *,
         seconds: float,
+        suspects: GtidSet | None = None,
         stops_at_change: bool = False,
         differences: Mapping[str, ColumnDifference] | None = None,
     ) -> OwnTransactions:
@@ -82,6 +70,7 @@ class OwnTransactionReader:
         With `stops_at_change`, the caller only asks whether all are harmless. The DDL that explains `differences` is
         sought among any number of changes.
         """
+        info, suspects = access.info, errant if suspects is None else suspects
         readable = suspects if info.flavor == MARIADB else suspects.subtract(info.gtid_purged)
         self._past = known.anonymous_part
         readable = readable.subtract(self._past.gtids)
@@ -97,7 +86,7 @@ class OwnTransactionReader:
                 if self.has_harmless or (is_open and not is_futile):
                     self._has_tried = True
                     with contextlib.suppress(KingbusError):
-                        dump = partial(self._dump, info, reach, readable, errant, server_id)
+                        dump = partial(self._dump, access, readable, errant)
                         # The first dump also fails if the server purges the file just then.
                         if not (await dump() or await dump()):
                             self._begin_anew(info)
@@ -125,13 +114,10 @@ class OwnTransactionReader:
         self._first_change = None
         self._place, self._is_confirmed, self._has_tried = ("", FIRST_EVENT_POSITION), True, False
 
-    async def _dump(
-        self, info: SourceInfo, reach: ServerReconnector, suspects: GtidSet, errant: GtidSet, server_id: int
-    ) -> bool:
+    async def _dump(self, access: ServerAccess, suspects: GtidSet, errant: GtidSet) -> bool:
         """Read what is unread. Return False if the server no longer has the last harmless transaction."""
         wanted, last = suspects.subtract(self._sorter.read), self._get_last_harmless()
-        connection, now = await reach()
-        with contextlib.closing(connection):
+        async with access.connect("a transaction of its own") as (dump, now):
             if create_server_gtid_comparer(now).select_purged_gtids(last):
                 # What was read stays known, although it can no longer be confirmed.
                 last, self._sorter.last_harmless = GtidSet(), b""
@@ -139,52 +125,41 @@ class OwnTransactionReader:
             if not (wanted or last):
                 return True
             # A server that applies nothing has only its own transactions after the place, and need not search its file.
-            is_near = self._stops_at_change and self._place[0] and info.replication in {"none", "stopped"}
-            if info.flavor == MARIADB or is_near:
-                position = None if last else find_position_before_own_gtids(now, wanted)
-                if position is not None:
-                    await connection.set_gtid_start_position(str(position))
-                command = by_position(*self._place, server_id=server_id, flags=DumpFlag.NON_BLOCK)
+            is_near = self._stops_at_change and self._place[0] and access.info.replication in {"none", "stopped"}
+            if access.info.flavor == MARIADB or is_near:
+                request = DumpRequest(*self._place, after=None if last else find_position_before_own_gtids(now, wanted))
             else:
-                had = now.gtid_executed.union(now.gtid_owned).subtract(wanted.union(last))
-                command = build_dump_past(self._past, had, now, server_id=server_id)
-            await connection.start_dump(*command)
-            await self._sort_events(connection, wanted, errant.intersect(wanted))
+                request = request_only(wanted.union(last), now, self._past)
+            await dump.start(request)
+            await self._sort_events(dump, wanted, errant.intersect(wanted))
         return self._is_confirmed
 
-    async def _sort_events(self, connection: SourceConnection, wanted: GtidSet, errant: GtidSet) -> None:
-        sorter, packets = self._sorter, DumpPacketReader(connection, "a transaction of its own")
+    async def _sort_events(self, dump: Dump, wanted: GtidSet, errant: GtidSet) -> None:
+        sorter, begun, is_first_list = self._sorter, None, not self._place[0]
         sorter.begin_dump()
-        crc_bytes, created, rotate, begun, is_first_list = 0, 0, b"", (b"", b""), not self._place[0]
-        while (payload := await packets.read_next_packet())[:1] == b"\0" and len(payload) > EVENT_HEADER_BYTES:
-            event = payload[1:]
+        while event := await dump.read_event():
             kind = event[EVENT_TYPE_OFFSET]
-            if kind == EventType.FORMAT_DESCRIPTION:
-                crc_bytes, created = FormatDescription.decode(event).crc_bytes, EventHeader.decode(event).timestamp
-            elif kind == EventType.ROTATE:
-                rotate = event
-            elif kind == EventType.GTID_LIST and is_first_list:
+            if kind == EventType.GTID_LIST and is_first_list:
                 is_first_list = False
-                ends = last_sequence_by_server(decode_gtid_list(event, crc_bytes=crc_bytes))
+                ends = last_sequence_by_server(dump.decode_gtid_list())
                 if any(wanted.contains_gtid(key, "", number) for key, number in ends.items()):
                     sorter.note_purged()
-            bare = strip_checksum_and_truncate(event, crc_bytes)
             if kind in GTID_EVENT_TYPES and not self._is_confirmed:
-                self._is_confirmed = bare == sorter.last_harmless
+                self._is_confirmed = event == sorter.last_harmless
                 if not (self._is_confirmed and wanted):
                     return
             before = sorter.last_harmless
-            if sorter.take(bare, wanted) is not None:
-                if sorter.last_harmless is not before:
-                    self._place = locate_event(*begun) or self._place
-                elif self._first_change is None and (place := locate_event(*begun)):
-                    self._first_change = LogPlace(*place, created, int(crc_bytes > 0))
+            if sorter.take(event, wanted) is not None:
+                if sorter.last_harmless is before:
+                    self._first_change = self._first_change or begun
+                elif begun is not None:
+                    self._place = begun.file, begun.position
                 is_enough = sorter.has_changes and sorter.read.contains(errant)
                 is_enough |= self._stops_at_change and sorter.has_change_among(errant)
                 if is_enough or sorter.is_full or sorter.read.contains(wanted):
                     return
             if kind in GTID_EVENT_TYPES:
-                begun = event, rotate
+                begun = dump.locate_event()
 
 
 def _identify(known: RelaySourceState, info: SourceInfo) -> object:

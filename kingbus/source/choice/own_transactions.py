@@ -11,6 +11,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET
 from kingbus.binlog.mariadb import FLAG_STANDALONE, MariaDBGtid
 from kingbus.mysql.providers import Provider
+from kingbus.pb.command_pb2 import FileStart
 from kingbus.source.choice.columns import ColumnDifference, select_unexplained
 from kingbus.source.choice.content import ComparableTransactionPrefix
 from kingbus.source.choice.flavors.server_sets import Gtid
@@ -44,8 +45,7 @@ class LogPlace(NamedTuple):
 
     file: str
     position: int
-    created: int
-    checksum_algorithm: int
+    start: FileStart
 
 
 class LaterDdl(NamedTuple):

@@ -18,8 +18,8 @@ from kingbus.binlog.mariadb_order import last_sequence_by_server
 from kingbus.errors import KingbusError
 from kingbus.pb.command_pb2 import Fingerprint
 from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.servers.server_info import SourceInfo, is_current_source
-from kingbus.source.choice.bookmarks import Bookmark, Bookmarks, bookmark_at_source
+from kingbus.servers.server_info import is_current_source
+from kingbus.source.choice.bookmarks import Bookmarks, bookmark_at_source, takes_bookmarks
 from kingbus.source.choice.columns import ColumnDifference, select_unexplained
 from kingbus.source.choice.content import (
     ComparableTransactionPrefix,
@@ -30,22 +30,20 @@ from kingbus.source.choice.content import (
 )
 from kingbus.source.choice.copies import find_copied_transactions, find_table_beyond_relay, is_left_out_no_copy
 from kingbus.source.choice.differences import find_accepted_gtids_to_relay, find_possibly_errant_gtids
+from kingbus.source.choice.dumps import ServerAccess
 from kingbus.source.choice.flavors import create_server_gtid_comparer
 from kingbus.source.choice.flavors.server_sets import COMPARED_TRANSACTIONS_MAX, Gtid
 from kingbus.source.choice.history import decode_diverged_gtids, list_interval_boundary_gtids
 from kingbus.source.choice.inputs import HistoryComparison, RelaySourceState
-from kingbus.source.choice.own_reader import READ_SECONDS_MAX, OwnTransactionReader, ServerReconnector
-from kingbus.source.choice.recent_tables import compare_recent_tables
-from kingbus.source.choice.samples import (
+from kingbus.source.choice.own_reader import READ_SECONDS_MAX, OwnTransactionReader
+from kingbus.source.choice.probe import (
     FetchedTransaction,
-    StoredTransaction,
     build_transaction_fetch_request,
-    find_last_stored_transaction,
-    find_stored_transaction,
-    is_file_deleted,
+    fetch_from_bookmark,
     read_fetched_transaction,
 )
-from kingbus.source.choice.shortcut import fetch_from_bookmark, takes_bookmarks
+from kingbus.source.choice.recent_tables import compare_recent_tables
+from kingbus.source.choice.samples import StoredTransaction, find_last_stored_transaction, find_stored_transaction
 from kingbus.source.choice.waived import find_reused_waived_gtids, select_waived_to_check
 from kingbus.state.choice import get_gtids_skipped_by_recovery, select_gtids_written_by
 from kingbus.state.gaps import gtids_purged_before_first_file
@@ -84,23 +82,19 @@ class TransactionHistoryComparer:
         self,
         relay: ChannelBinlogReader,
         known: RelaySourceState,
-        info: SourceInfo,
-        reach: ServerReconnector,
+        access: ServerAccess,
         *,
-        server_id: int,
         bookmarks: Bookmarks | None = None,
         table_seconds: float = 0,
     ) -> None:
-        """Prepare to compare a server's transactions with the relay's. `reach` opens a connection to the server.
-        `server_id` is used to request binlog dumps, and must differ from the relay's id, or the server would end the
-        relay's replication. `table_seconds` limits the comparison of the recently written tables.
+        """Prepare to compare a server's transactions with the relay's. `table_seconds` limits the comparison of the
+        recently written tables.
         """
         self._relay = relay
         self._known = known
-        self._info = info
+        self._access = access
+        self._info = info = access.info
         self._sets = create_server_gtid_comparer(info)
-        self._reach = reach
-        self._server_id = server_id
         self._table_seconds = 0 if self._sets.has_purged_all(known.required_gtids) else table_seconds
         is_helped = takes_bookmarks(info.version) and not is_current_source(info, known.source)
         self._bookmarks = bookmarks if is_helped else None
@@ -162,9 +156,9 @@ class TransactionHistoryComparer:
             errant, abandoned = (await self._find_earlier_errant_gtids(), await self._find_abandoned_transaction())
             found = replace(found, errant=errant, abandoned=abandoned)
             if found.matching_gtid is None and not errant:
-                copy = await find_copied_transactions(self._relay, known, info, self._reach, server_id=self._server_id)
+                copy = await find_copied_transactions(self._relay, known, self._access)
                 found = replace(found, copy=copy)
-            if await is_left_out_no_copy(self._relay, known, self._reach, server_id=self._server_id):
+            if await is_left_out_no_copy(self._relay, known, self._access):
                 found = replace(found, is_left_out_no_copy=True)
             found = replace(found, has_recovery_skipped_gtids=await self._has_left_out_transactions())
         self.proof = replace(
@@ -174,15 +168,14 @@ class TransactionHistoryComparer:
             has_regained_lost_gtids=differs is not None,
         )
         # The result stands by now, so a timeout in what follows cannot fail the comparison.
-        if table := await find_table_beyond_relay(self._relay, known, self._reach, server_id=self._server_id):
+        if table := await find_table_beyond_relay(self._relay, known, self._access):
             self.proof = replace(self.proof, table_beyond_relay=table)
         if self._table_seconds and not found.has_mismatch_or_refusal:
             differences = await compare_recent_tables(
                 self._relay,
                 known,
-                self._reach,
+                self._access,
                 lambda start: start.gtid != last.matching_gtid and self._is_transaction_comparable(start),
-                server_id=self._server_id,
                 seconds=self._table_seconds,
             )
             columns = {**await self._select_unexplained(differences), **last.other_columns}
@@ -315,14 +308,7 @@ class TransactionHistoryComparer:
     async def _select_unexplained(self, differences: dict[str, ColumnDifference]) -> dict[str, ColumnDifference]:
         if differences and (accepted := find_accepted_gtids_to_relay(self._known, self._info)):
             own = await OwnTransactionReader().read(
-                self._known,
-                self._info,
-                self._reach,
-                suspects=accepted,
-                errant=accepted,
-                server_id=self._server_id,
-                seconds=READ_SECONDS_MAX,
-                differences=differences,
+                self._known, self._access, accepted, seconds=READ_SECONDS_MAX, differences=differences
             )
             return select_unexplained(differences, own.redefinitions)
         return differences
@@ -374,9 +360,9 @@ class TransactionHistoryComparer:
         if shown.is_unreadable:
             return True
         # Asked by GTID, MySQL only says "purged", which may have other reasons.
-        connection, _ = await self._reach()
-        with contextlib.closing(connection):
-            return await is_file_deleted(connection, stored, server_id=self._server_id)
+        async with self._access.connect(stored[0]) as (dump, _):
+            await dump.open_file(stored[1].name)
+        return dump.is_file_unreadable
 
     def _record_differing_gtids(self, uuid: bytes, tag: str, first: int, last: int, *, is_emptied: bool) -> None:
         before = self.proof or HistoryComparison()
@@ -476,16 +462,10 @@ class TransactionHistoryComparer:
         is_sender = is_current_source(self._info, state.source) and file.epoch == state.epoch
         mark = bookmark_at_source(sample, file.name) if is_sender and not also else None
         # A bookmark that turns out wrong costs a connection.
-        if mark and not self._is_short_of_connections() and (shown := await self._fetch_at(sample, mark)):
-            return shown
-        return await self._fetch_transaction_from_server(sample, also)
-
-    async def _fetch_at(self, stored: ComparableTransactionPrefix, mark: Bookmark) -> FetchedTransaction | None:
-        connection, now = await self._reach()
-        with contextlib.closing(connection):
-            return await fetch_from_bookmark(
-                connection, now, stored, mark, executed=self._known.executed, server_id=self._server_id
-            )
+        shown = None
+        if mark and not self._is_short_of_connections():
+            shown = await fetch_from_bookmark(self._access, sample, mark, self._known.executed)
+        return shown or await self._fetch_transaction_from_server(sample, also)
 
     async def _fetch_transaction_from_server(
         self, stored: ComparableTransactionPrefix, also: GtidSet | None = None, *, needs_preceding: bool = False
@@ -501,7 +481,7 @@ class TransactionHistoryComparer:
         if mark and mark.is_at(stored.gtid):
             preceding = mark.preceding
         if mark and not (needs_preceding and preceding is None):
-            shown = await self._fetch_at(stored, mark)
+            shown = await fetch_from_bookmark(self._access, stored, mark, self._known.executed)
             if shown is None:
                 bookmarks.clear()
         if shown is None:
@@ -510,7 +490,7 @@ class TransactionHistoryComparer:
         if shown.transaction_sample is not None and shown.place is not None:
             bookmarks.add_transaction(
                 stored.gtid,
-                shown.place,
+                (shown.place.file, shown.place.position),
                 self._info.gtid_executed,
                 event=shown.transaction_sample.event,
                 preceding=preceding,
@@ -537,21 +517,16 @@ class TransactionHistoryComparer:
         """Fetch a transaction. MariaDB begins after any predecessor in `executed`."""
         for _ in range(TRANSACTION_FETCH_ATTEMPTS):
             shown = FetchedTransaction()
-            connection, now = await self._reach()
-            try:
-                position, command, body = build_transaction_fetch_request(
-                    stored, now, executed, server_id=self._server_id, also=also, past=self._known.anonymous_part
-                )
-                if position is not None:
-                    await connection.set_gtid_start_position(position)
-                await connection.start_dump(command, body)
-                await read_fetched_transaction(connection, stored, shown)
-            finally:
-                connection.close()
-                if errant := self._select_errant_gtids(shown, also):
-                    # Save the errant GTIDs found so far in `proof`, so that the caller still gets them if its timeout
-                    # cancels this binlog dump.
-                    self.proof = HistoryComparison(errant=errant)
+            async with self._access.connect(stored) as (dump, now):
+                past = self._known.anonymous_part
+                try:
+                    await dump.start(build_transaction_fetch_request(stored.gtid, now, executed, also=also, past=past))
+                    await read_fetched_transaction(dump, stored, shown)
+                finally:
+                    if errant := self._select_errant_gtids(shown, also):
+                        # Save the errant GTIDs found so far in `proof`, so that the caller still gets them if its
+                        # timeout cancels this binlog dump.
+                        self.proof = HistoryComparison(errant=errant)
             if shown.transaction_sample is not None:
                 break
         return shown

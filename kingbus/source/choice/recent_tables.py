@@ -5,29 +5,27 @@ server's copies. What is not compared in time, or cannot be compared, is left to
 """
 
 import contextlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 import numpy as np
 import trio
 
 from kingbus.binlog.event_types import GTID_EVENT_TYPES, EventType
-from kingbus.binlog.events import FormatDescription
 from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET
+from kingbus.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.errors import KingbusError
 from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.servers.connection import SourceConnection
 from kingbus.servers.server_info import SourceInfo
 from kingbus.source.choice.columns import ColumnDifference, LoggedTable, compare_columns, read_logged_tables
 from kingbus.source.choice.content import ComparableTransactionPrefix
+from kingbus.source.choice.dumps import Dump, DumpRequest, ServerAccess
 from kingbus.source.choice.flavors.server_sets import Gtid
 from kingbus.source.choice.inputs import RelaySourceState, SourceDecisionContext
-from kingbus.source.choice.own_reader import ServerReconnector
-from kingbus.source.choice.place.transactions import Transactions
 from kingbus.source.choice.place.window import read_window
-from kingbus.source.choice.samples import DumpPacketReader, build_transaction_fetch_request, strip_checksum_and_truncate
+from kingbus.source.choice.probe import build_transaction_fetch_request
+from kingbus.source.choice.transactions import Transactions
 
 SECONDS_MAX: Final = 5.0
 HURRIED_SECONDS_MAX: Final = 0.5
@@ -56,10 +54,9 @@ def allot_seconds(known: RelaySourceState, info: SourceInfo, context: SourceDeci
 async def compare_recent_tables(
     relay: ChannelBinlogReader,
     known: RelaySourceState,
-    reach: ServerReconnector,
+    access: ServerAccess,
     is_due: Callable[[ComparableTransactionPrefix], bool],
     *,
-    server_id: int,
     seconds: float,
 ) -> dict[str, ColumnDifference]:
     """Return the tables with other columns. Only transactions that `is_due` accepts are fetched."""
@@ -69,10 +66,9 @@ async def compare_recent_tables(
     with trio.move_on_after(max(0, seconds)), contextlib.suppress(KingbusError):
         writes = {each.start.gtid: each for each in await _find_last_writes(relay) if is_due(each.start)}
         if writes:
-            connection, now = await reach()
-            with contextlib.closing(connection):
-                await _request(connection, now, writes, known, server_id)
-                await _compare(connection, writes, differences, is_mariadb=now.flavor == MARIADB)
+            async with access.connect("a table's last transaction") as (dump, now):
+                await dump.start(_build_request(list(writes), now, known))
+                await _compare(dump, writes, differences, is_mariadb=now.flavor == MARIADB)
     return differences
 
 
@@ -99,51 +95,28 @@ def _iter_writes_backwards(part: Transactions, first: int) -> Iterator[_LastWrit
             yield _LastWrite(ComparableTransactionPrefix(event=event), part.read_tables(number))
 
 
-async def _request(
-    connection: SourceConnection,
-    info: SourceInfo,
-    writes: Mapping[Gtid, _LastWrite],
-    known: RelaySourceState,
-    server_id: int,
-) -> None:
-    """Start the dump. MySQL sends only these transactions, and MariaDB the oldest one's domain from there on."""
+def _build_request(gtids: list[Gtid], info: SourceInfo, known: RelaySourceState) -> DumpRequest:
+    """MySQL sends only these transactions, and MariaDB the oldest one's domain from there on."""
     wanted = GtidSet()
-    for uuid, tag, number in writes:
+    for uuid, tag, number in gtids:
         wanted.add(uuid, tag, number, number)
-    oldest = next(iter(writes.values()))
-    position, command, body = build_transaction_fetch_request(
-        oldest.start, info, known.executed, server_id=server_id, also=wanted, past=known.anonymous_part
-    )
-    if position is not None:
-        await connection.set_gtid_start_position(position)
-    await connection.start_dump(command, body)
+    return build_transaction_fetch_request(gtids[0], info, known.executed, also=wanted, past=known.anonymous_part)
 
 
 async def _compare(
-    connection: SourceConnection,
-    writes: dict[Gtid, _LastWrite],
-    differences: dict[str, ColumnDifference],
-    *,
-    is_mariadb: bool,
+    dump: Dump, writes: dict[Gtid, _LastWrite], differences: dict[str, ColumnDifference], *, is_mariadb: bool
 ) -> None:
     """Use up `writes`, and add each difference at once, so that it outlasts a timeout."""
-    packets, crc_bytes, version = DumpPacketReader(connection, "a table's last transaction"), 0, ""
     sequences = {number for _, _, number in writes} if is_mariadb else set()
     ours: dict[str, LoggedTable] = {}
     room = 0
-    while writes or ours:
-        payload = await packets.read_next_packet(() if ours else sequences)
-        if payload[:1] != b"\0" or len(payload) <= EVENT_HEADER_BYTES:
-            return
-        kind, event = payload[1 + EVENT_TYPE_OFFSET], strip_checksum_and_truncate(payload[1:], crc_bytes)
-        if kind == EventType.FORMAT_DESCRIPTION:
-            described = FormatDescription.decode(payload[1:])
-            crc_bytes, version = described.crc_bytes, described.server_version
-        elif kind in GTID_EVENT_TYPES:
+    while (writes or ours) and (event := await dump.read_event(() if ours else sequences)):
+        kind = event[EVENT_TYPE_OFFSET]
+        if kind in GTID_EVENT_TYPES:
             write = writes.pop(ComparableTransactionPrefix(event=event).gtid, None)
             ours, room = write.tables if write else {}, _EVENTS_MAX
         elif kind in _TABLE_EVENT_TYPES and ours:
-            for name, theirs in read_logged_tables([event], version).items():
+            for name, theirs in read_logged_tables([event], dump.file_start.server_version).items():
                 if name in ours and (difference := compare_columns(ours.pop(name), theirs)):
                     differences[name] = difference
         room -= 1

@@ -13,8 +13,8 @@ from kingbus.mysql.providers import Provider
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.served_batch import DecodedEventBatch
 from kingbus.relay.served_rows import PurgedWhileReadingError
+from kingbus.source.choice.content import strip_checksum_and_truncate
 from kingbus.source.choice.own_transactions import OwnTransactionSorter
-from kingbus.source.choice.samples import strip_checksum_and_truncate
 
 TRANSACTIONS_MAX: Final = 10_000
 """So many transactions are searched from the end of the log: hours of heartbeats."""

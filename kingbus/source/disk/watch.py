@@ -24,9 +24,9 @@ from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import SourceBusyError, SourceRefusedError, SourceUnreachableError
 from kingbus.servers.server_info import FILE_POSITION_MODE, SourcePollResult
+from kingbus.source.choice.dumps import has_binlog_position
 from kingbus.source.choice.inquiry import SourceExaminer, SourceLoginParameters
 from kingbus.source.choice.records import SourceChoiceStore
-from kingbus.source.choice.samples import has_binlog_position
 from kingbus.source.disk.growth import measure_growth
 from kingbus.source.disk.rule import (
     DISK_HANG_SECONDS,

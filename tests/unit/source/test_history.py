@@ -16,7 +16,7 @@ from kingbus.source.choice.history import (
     divergence_to_problem,
     get_divergence_kind,
 )
-from kingbus.source.choice.samples import build_transaction_fetch_request
+from kingbus.source.choice.probe import build_transaction_fetch_request
 from kingbus.state.contents import copy_protobuf_message
 from tests.support.decisions import as_source
 from tests.support.events import OLD
@@ -186,10 +186,9 @@ def test_divergence_check_is_spared_only_if_the_server_has_purged_all(relayed: s
 
 def test_divergence_check_requests_one_transaction_by_omitting_its_gtid_from_the_set() -> None:
     """By a set that lacks only it; the dump ends with the log."""
-    told, command, body = build_transaction_fetch_request(
-        sample(), source_info(), gtids(f"{SOURCE}:1-3"), server_id=7, also=GtidSet()
-    )
-    assert (told, command) == (None, 0x1E)
+    request = build_transaction_fetch_request(sample().gtid, source_info(), gtids(f"{SOURCE}:1-3"), also=GtidSet())
+    command, body = request.build_command(7)
+    assert (request.after, command) == (None, 0x1E)
     assert body[:6] == bytes.fromhex("0100 07000000")
     assert body.endswith(gtids(f"{SOURCE}:1-2:4-9").encode())
 
@@ -203,8 +202,9 @@ def test_mariadb_divergence_check_requests_a_transaction_by_the_preceding_gtid()
     before = f"{domain}-77-{number - 1}"
     executed = gtids(f"{before},{domain}-{server}-{number}").subtract(gtids(f"{domain}-{server}-{number - 1}"))
     now = mariadb_info(gtid_executed=gtids(f"{domain}-{server}-{number + 5},5-1-7"), gtid_purged=GtidSet())
-    told, command, body = build_transaction_fetch_request(stored, now, executed, server_id=7, also=GtidSet())
-    assert told == f"{before},5-1-7"
+    request = build_transaction_fetch_request(stored.gtid, now, executed, also=GtidSet())
+    command, body = request.build_command(7)
+    assert str(request.after) == f"{before},5-1-7"
     assert (command, body[:6]) == (0x12, bytes.fromhex("04000000 0100"))
 
 
@@ -224,8 +224,8 @@ def test_mariadb_dump_begins_before_the_suspects_of_another_domain(
     event = next(each.event for each in some_of_everything().events if each.event[4] == 162)
     stored = ComparableTransactionPrefix(event=event[:-4])
     now = mariadb_info(gtid_executed=gtids("5-1-4,5-2-7,6-1-9"), gtid_purged=gtids(purged))
-    told, _, _ = build_transaction_fetch_request(stored, now, gtids(relayed), server_id=7, also=gtids(suspects))
-    assert told == f"{start},6-1-9".lstrip(",")
+    request = build_transaction_fetch_request(stored.gtid, now, gtids(relayed), also=gtids(suspects))
+    assert str(request.after) == f"{start},6-1-9".lstrip(",")
 
 
 @pytest.mark.parametrize(

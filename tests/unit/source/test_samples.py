@@ -9,8 +9,9 @@ from kingbus.mysql.packet import frame_payload_as_packets
 from kingbus.replicas.dump.request import DumpRefusedError
 from kingbus.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.source.choice import inquiry
+from kingbus.source.choice.dumps import Dump
 from kingbus.source.choice.inputs import SourceDecisionContext
-from kingbus.source.choice.samples import FetchedTransaction, read_fetched_transaction
+from kingbus.source.choice.probe import FetchedTransaction, read_fetched_transaction
 from tests.support.source.restored_source import ALL, OTHER, file_of, now_has, source_with
 from tests.support.source.samples import sample
 from tests.support.source.scripted_source import SOURCE_UUID, ScriptedSource, pulling
@@ -54,7 +55,7 @@ async def test_fetching_a_transaction_for_comparison_raises_if_the_dump_is_inter
     data: bytes, error: type[Exception]
 ) -> None:
     with pytest.raises(error, match=f"db:3306: .*{SOURCE_UUID}:3"):
-        await read_fetched_transaction(Sent(data), sample(), FetchedTransaction())
+        await read_fetched_transaction(Dump(Sent(data), sample()), sample(), FetchedTransaction())
 
 
 @pytest.mark.parametrize(
@@ -68,7 +69,7 @@ async def test_fetching_a_transaction_for_comparison_raises_if_the_dump_is_inter
 )
 async def test_fetching_a_transaction_for_comparison_fails_if_the_dump_omits_it(data: bytes) -> None:
     shown = FetchedTransaction()
-    await read_fetched_transaction(Sent(data), sample(), shown)
+    await read_fetched_transaction(Dump(Sent(data), sample()), sample(), shown)
     assert shown.transaction_sample is None and shown.refusal
 
 

@@ -5,7 +5,6 @@ transactions are looked for by these in the server's whole log, and the place is
 
 | module | contains |
 |---|---|
-| `transactions` | the transactions of a batch, as arrays |
 | `window` | the relay's last transactions |
 | `matching` | what a server's log has of those, and what else lies among them |
 | `likeness` | a comparison by content at a named place, for logs without commit times |

@@ -5,8 +5,8 @@ and stores nothing: a new leader begins it again.
 """
 
 import math
-from collections.abc import Awaitable, Callable
-from contextlib import closing, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final, TypeAlias
 
@@ -16,31 +16,25 @@ from kingbus import log
 from kingbus.binlog.errors import (
     BinlogFileNameReusedError,
     BinlogFileNotOnSourceError,
-    ReplicationStreamEndedError,
     SourceErrorPacket,
     SourceLostStoredEventsError,
     SourceStreamError,
 )
-from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FIRST_EVENT_POSITION
-from kingbus.binlog.ingest import BinlogStreamParser, IngestedBatch, ResumePoint
+from kingbus.binlog.ingest import IngestedBatch
 from kingbus.errors import KingbusError
 from kingbus.inputs.places import Place
 from kingbus.inputs.units import format_size
-from kingbus.mysql.constants import DumpFlag
-from kingbus.pb.command_pb2 import FileStart
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.relay.served_batch import DecodedEventBatch
-from kingbus.servers.connection import SourceConnection
 from kingbus.servers.errors import ReplicationImpossibleError, SourceUnreachableError
 from kingbus.servers.server_info import SourceInfo
-from kingbus.servers.wire.commands import by_position
+from kingbus.source.choice.dumps import ServerAccess, read_log, read_oldest_file_start
+from kingbus.source.choice.own_transactions import LogPlace
 from kingbus.source.choice.place.matching import LogMatcher
 from kingbus.source.choice.place.served_dml import ServedDmlReader
-from kingbus.source.choice.place.transactions import Transactions, TransactionSplitter
 from kingbus.source.choice.place.verdict import Outcome, PlaceRequest, PlaceVerdict, ServerFacts, decide_place
 from kingbus.source.choice.place.window import Window, read_window
+from kingbus.source.choice.transactions import Transactions
 from kingbus.source.choice.weighing import is_harmless
 from kingbus.statements.summary import summarize_transaction
 
@@ -54,16 +48,6 @@ KEPT_SECONDS: Final = 120.0
 LOST_FILE_ERRORS: Final = (BinlogFileNameReusedError, BinlogFileNotOnSourceError, SourceLostStoredEventsError)
 """The errors of a dump by position which say that the server's file is not the one that was read before."""
 _POSITION_MAX: Final = 0xFFFF_FFFF
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ServerAccess:
-    """One server, and a way to open connections that lead to it."""
-
-    info: SourceInfo
-    reach: Callable[[], Awaitable[tuple[SourceConnection, SourceInfo]]]
-    dump_server_id: int
-    is_compressed: bool
 
 
 _SearchKey: TypeAlias = tuple[tuple[str, str], Place | None]
@@ -90,6 +74,21 @@ class _Search:
     def is_reading(self) -> bool:
         """Whether a round is unfinished. A search that was cancelled in one stays so."""
         return self.done is not None
+
+    def take(self, batch: IngestedBatch, parts: list[Transactions]) -> bool:
+        """Hand a batch to the matcher."""
+        meta, matcher = batch.meta, self.matcher
+        assert matcher is not None
+        if meta.HasField("file_start"):
+            if not matcher.files:
+                self.oldest_file = meta.file_name
+            matcher.begin_file(meta.file_name, meta.file_start)
+        for found in parts:
+            matcher.add(found)
+        if meta.visible_packets:
+            matcher.pass_to(meta.visible_position)
+        self.read_bytes += len(batch.packets)
+        return not matcher.has_seen_enough
 
     def describe_progress(self) -> str:
         files = self.matcher.files if self.matcher is not None else []
@@ -230,24 +229,24 @@ async def _read_on(search: _Search, window: Window) -> None:
         )
         search.has_passed_obstacle = False
     else:
-        search.oldest_file = await _ask_oldest_file(access)
-    follower, at = _Follower(search, matcher), search.at
+        search.oldest_file = (await read_oldest_file_start(access)).file_name
+    at, file = search.at, matcher.files[-1] if matcher.files else None
     # Even a search that has seen enough asks for its last file, to learn whether the server still has that log.
-    obstacle = await _read_up_to_obstacle(access, follower.resume_point, follower.take)
+    obstacle = await _read_up_to_obstacle(search, LogPlace(file.name, file.size, file.start) if file else None)
     if not search.has_passed_obstacle:
         search.obstacle = obstacle
     if obstacle is not None and at is not None and all(each.name != at.file for each in matcher.files):
         search.has_passed_obstacle = True
         with suppress(*LOST_FILE_ERRORS):
-            await _read_up_to_obstacle(access, build_resume_point(), follower.take, first_file=at.file)
+            await _read_up_to_obstacle(search, first_file=at.file)
 
 
 async def _read_up_to_obstacle(
-    access: ServerAccess, point: ResumePoint, take: Callable[[IngestedBatch], bool], first_file: str = ""
+    search: _Search, since: LogPlace | None = None, first_file: str = ""
 ) -> SourceStreamError | None:
     """Read like `read_log`, and return the error if the server cannot or will not deliver the rest."""
     try:
-        await read_log(access, point, take, first_file)
+        await read_log(search.access, search.take, since, first_file)
     except SourceStreamError as error:
         if isinstance(error, LOST_FILE_ERRORS) or (isinstance(error, SourceErrorPacket) and not error.fatal):
             raise
@@ -256,68 +255,14 @@ async def _read_up_to_obstacle(
     return None
 
 
-class _Follower:
-    """Hands the batches of one dump to a matcher."""
-
-    def __init__(self, search: _Search, matcher: LogMatcher) -> None:
-        self._search, self._matcher = search, matcher
-        file = matcher.files[-1] if matcher.files else None
-        self._splitter = TransactionSplitter(file.start if file else FileStart())
-        self.resume_point = build_resume_point(file.name, file.size, file.created) if file else build_resume_point()
-
-    def take(self, batch: IngestedBatch) -> bool:
-        meta, matcher = batch.meta, self._matcher
-        if meta.HasField("file_start"):
-            if not matcher.files:
-                self._search.oldest_file = meta.file_name
-            matcher.begin_file(meta.file_name, meta.file_start)
-            self._splitter = TransactionSplitter(meta.file_start)
-        for found in split_batch(self._splitter, batch):
-            matcher.add(found)
-        if meta.visible_packets:
-            matcher.pass_to(meta.visible_position)
-        self._search.read_bytes += len(batch.packets)
-        return not matcher.has_seen_enough
-
-
-def split_batch(splitter: TransactionSplitter, batch: IngestedBatch) -> list[Transactions]:
-    decoded = DecodedEventBatch.from_decoded_entry(b"", batch.meta, memoryview(batch.packets))
-    return list(splitter.add(decoded, decoded.count))
-
-
-def build_resume_point(file: str = "", position: int = FIRST_EVENT_POSITION, created: int = 0) -> ResumePoint:
-    """Describe a dump that is only read. It begins in a file that was read before, or else with the oldest one."""
-    return ResumePoint(
-        channel=0,
-        epoch=0,
-        session=0,
-        by_position=bool(file),
-        file_name=file,
-        position=position,
-        executed=GtidSet(),
-        file_created=created,
-        file_start=None,
-        last_transaction=None,
-        dump_position=position,
-        gtid_mode=False,
-        # Whatever GTIDs the log has, this dump does not know those before it.
-        follows_place=True,
-        may_repeat_gtids=True,
-    )
-
-
 async def find_last_unread_change(access: ServerAccess, file: FileRow, note: Callable[[tuple[int, int]], None]) -> None:
     """Read what the relay's source has after the stored `file`, and note origin and commit time of its last change.
 
     `note` may be called several times, so that a caller who stops waiting has the last one so far.
     """
-    splitter = TransactionSplitter(file.start)
 
-    def take(batch: IngestedBatch) -> bool:
-        nonlocal splitter
-        if batch.meta.HasField("file_start"):
-            splitter = TransactionSplitter(batch.meta.file_start)
-        for found in split_batch(splitter, batch):
+    def take(_: IngestedBatch, parts: list[Transactions]) -> bool:
+        for found in parts:
             for number in reversed(range(len(found))):
                 if not is_harmless(summarize_transaction(found.read_events(number)), [access.info.provider]):
                     note((int(found.origins[number]), int(found.stamps[number])))
@@ -325,56 +270,4 @@ async def find_last_unread_change(access: ServerAccess, file: FileRow, note: Cal
         return True
 
     if file.end_position <= _POSITION_MAX:
-        await read_log(access, build_resume_point(file.name, file.end_position, file.start.created), take)
-
-
-async def _ask_oldest_file(access: ServerAccess) -> str:
-    names: list[str] = []
-
-    def take(batch: IngestedBatch) -> bool:
-        names.append(batch.meta.file_name)
-        return False
-
-    await read_log(access, build_resume_point(), take)
-    return names[0] if names else ""
-
-
-async def read_log(
-    access: ServerAccess, point: ResumePoint, take: Callable[[IngestedBatch], bool], first_file: str = ""
-) -> None:
-    """Dump a server's log from `point` to its end, or until `take` returns False. Raises KingbusError."""
-    connection, info = await access.reach()
-    with closing(connection):
-        parser = BinlogStreamParser(
-            point, first_rotate_has_crc=info.checksum != "NONE", is_numbered=not access.is_compressed
-        )
-        # At MariaDB, the second flag asks for ANNOTATE_ROWS, without which positions would jump.
-        flags = DumpFlag.NON_BLOCK | DumpFlag.USE_HEARTBEAT_EVENT_V2
-        await connection.start_dump(
-            *by_position(
-                point.file_name or first_file, point.dump_position, server_id=access.dump_server_id, flags=flags
-            )
-        )
-        while True:
-            count = _receive(connection, parser)
-            try:
-                while batches := parser.take(idle=not count):
-                    if not all(map(take, batches)):
-                        return
-            except ReplicationStreamEndedError:
-                return
-            if count == 0:
-                raise SourceUnreachableError(f"{info.address}: connection lost while its binary log was searched")
-            if count is None:
-                await connection.wait_readable()
-            else:
-                await trio.lowlevel.checkpoint()
-
-
-def _receive(connection: SourceConnection, parser: BinlogStreamParser) -> int | None:
-    """Fill the parser's buffer with what has arrived. Return the bytes, None if there are none, and 0 at the end."""
-    room, filled, count = parser.get_write_buffer(), 0, None
-    while filled < len(room) and (count := connection.read_without_waiting(room[filled:])):
-        filled += count
-    parser.commit_written_bytes(filled)
-    return filled or count
+        await read_log(access, take, LogPlace(file.name, file.end_position, file.start))

@@ -19,7 +19,7 @@ from kingbus.source.choice.content import (
     TransactionSampleBuilder,
     do_changes_differ,
 )
-from kingbus.source.choice.place.transactions import Transactions
+from kingbus.source.choice.transactions import Transactions
 from kingbus.source.choice.weighing import is_harmless
 from kingbus.statements.summary import summarize_transaction, unpack_compressed_events
 

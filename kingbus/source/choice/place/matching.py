@@ -18,10 +18,10 @@ from kingbus.pb.command_pb2 import FileStart
 from kingbus.source.choice.columns import ColumnDifference
 from kingbus.source.choice.place.likeness import SAMPLES_MAX, Neighbourhood
 from kingbus.source.choice.place.tables import TableComparison
-from kingbus.source.choice.place.transactions import MICROSECONDS, Spot, Transactions
 from kingbus.source.choice.place.twins import LastSecond
 from kingbus.source.choice.place.unread import UnreadChanges
 from kingbus.source.choice.place.window import Window
+from kingbus.source.choice.transactions import MICROSECONDS, Spot, Transactions
 from kingbus.source.choice.weighing import is_harmless, is_needless
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.statements.additions import Addition

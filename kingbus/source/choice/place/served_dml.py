@@ -10,7 +10,7 @@ import trio
 
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.walk import BinlogFileBatchIterator
-from kingbus.source.choice.place.transactions import TransactionSplitter
+from kingbus.source.choice.transactions import TransactionSplitter
 from kingbus.statements.dependence import name_dependent_statement
 
 

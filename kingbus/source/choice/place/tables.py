@@ -10,8 +10,8 @@ import numpy as np
 
 from kingbus.binlog.arrays import Int64Array
 from kingbus.source.choice.columns import ColumnDifference, LoggedTable, compare_columns
-from kingbus.source.choice.place.transactions import Transactions
 from kingbus.source.choice.place.window import Window
+from kingbus.source.choice.transactions import Transactions
 
 
 class TableComparison:

@@ -20,8 +20,8 @@ from kingbus.source.choice.place.likeness import (
     mark_twins,
     take_samples,
 )
-from kingbus.source.choice.place.transactions import Spot, Transactions
 from kingbus.source.choice.place.window import Window
+from kingbus.source.choice.transactions import Spot, Transactions
 
 _OURS_MAX: Final = 5000
 _THEIRS_MAX: Final = 20_000

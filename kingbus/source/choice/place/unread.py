@@ -5,8 +5,8 @@ That is all the evidence there is if the relay has no change of its own to compa
 
 import numpy as np
 
-from kingbus.source.choice.place.transactions import MICROSECONDS, Spot, Transactions
 from kingbus.source.choice.place.window import Window
+from kingbus.source.choice.transactions import MICROSECONDS, Spot, Transactions
 from kingbus.source.choice.weighing import is_harmless
 from kingbus.statements.summary import summarize_transaction
 

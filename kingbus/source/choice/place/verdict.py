@@ -16,9 +16,9 @@ from kingbus.pb.command_pb2 import SourceRange
 from kingbus.source.choice.columns import name_tables_with_differences, select_unexplained
 from kingbus.source.choice.place.likeness import PlaceFit, compare_ends, take_samples
 from kingbus.source.choice.place.matching import CHANGES_MAX, Change, LogMatcher
-from kingbus.source.choice.place.transactions import Spot
 from kingbus.source.choice.place.twins import Twins
 from kingbus.source.choice.place.unread import UnreadChanges
+from kingbus.source.choice.transactions import Spot
 from kingbus.source.choice.weighing import (
     advise_gap,
     advise_on_additions,

@@ -14,7 +14,7 @@ from kingbus.inputs.places import Place
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.walk import BinlogFileBatchIterator
-from kingbus.source.choice.place.transactions import MICROSECONDS, Transactions, TransactionSplitter
+from kingbus.source.choice.transactions import MICROSECONDS, Transactions, TransactionSplitter
 from kingbus.state.places import find_next_range, list_times_of_leaving
 
 WINDOW_BYTES: Final = 16 << 20
