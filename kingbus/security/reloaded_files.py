@@ -69,6 +69,16 @@ class CertificateFileReloader[T]:
         """Whether the certificates in use have expired or are not valid yet. Does not block."""
         return bool(self.problem and self._outdated(self.value, datetime.now(UTC)))
 
+    def describe(self, purpose: str, file: Path, expires: datetime | None = None) -> CertificateState:
+        """Return the state of the certificates in use, with the error of the files that replace them."""
+        return CertificateState(
+            certificate_purpose=purpose,
+            file=str(file),
+            expires=expires,
+            problem=self.problem,
+            is_outside_validity_period=self.is_outside_validity_period,
+        )
+
     def refresh(self, objection: Callable[[T], str] = lambda _: "") -> bool:
         """Reload the certificate files if they have changed, and return whether `value` was replaced.
 

@@ -139,24 +139,12 @@ class AdminApiTlsManager:
         """
         if self._pair is not None:
             pair = self._pair.value
-            yield CertificateState(
-                certificate_purpose="admin",
-                file=str(pair.cert),
-                expires=pair.expires,
-                problem=self._pair.problem,
-                is_outside_validity_period=self._pair.is_outside_validity_period,
-            )
+            yield self._pair.describe("admin", pair.cert, pair.expires)
         elif self._issued_by is not None:
             made = x509.load_pem_x509_certificate(self._issued.certificate.encode())
             yield CertificateState(certificate_purpose="admin", expires=made.not_valid_after_utc)
         if self._clients is not None and self._clients.problem:
-            file = str(self._clients.value.path)
-            yield CertificateState(
-                certificate_purpose="admin",
-                file=file,
-                problem=self._clients.problem,
-                is_outside_validity_period=self._clients.is_outside_validity_period,
-            )
+            yield self._clients.describe("admin", self._clients.value.path)
 
 
 def build_admin_tls(

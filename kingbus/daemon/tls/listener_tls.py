@@ -147,26 +147,14 @@ class ReplicaPortTlsManager:
             return
         if self._configured is not None:
             pair = self._configured.value
-            yield CertificateState(
-                certificate_purpose="server",
-                file=str(pair.cert),
-                expires=pair.expires,
-                problem=self._configured.problem,
-                is_outside_validity_period=self._configured.is_outside_validity_period,
-            )
+            yield self._configured.describe("server", pair.cert, pair.expires)
         elif self._made is not None:
             yield CertificateState(
                 certificate_purpose="server", expires=self._made.parsed_certificate.not_valid_after_utc
             )
         clients = self._configured_clients
         if clients is not None and clients.problem:
-            file = str(clients.value.path)
-            yield CertificateState(
-                certificate_purpose="server",
-                file=file,
-                problem=clients.problem,
-                is_outside_validity_period=clients.is_outside_validity_period,
-            )
+            yield clients.describe("server", clients.value.path)
 
 
 def _enable_client_verification(

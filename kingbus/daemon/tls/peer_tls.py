@@ -296,13 +296,7 @@ class PeerCertificateFiles:
         pair, problem = self.pair.value, self.pair.problem or self._verification_error or ""
         yield CertificateState(certificate_purpose="peer", file=str(pair.cert), expires=pair.expires, problem=problem)
         if self.trusted_ca_file.problem:
-            file = str(self.trusted_ca_file.value.path)
-            yield CertificateState(
-                certificate_purpose="peer",
-                file=file,
-                problem=self.trusted_ca_file.problem,
-                is_outside_validity_period=self.trusted_ca_file.is_outside_validity_period,
-            )
+            yield self.trusted_ca_file.describe("peer", self.trusted_ca_file.value.path)
 
 
 def configured_peer_certificate_files(
