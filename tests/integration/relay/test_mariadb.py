@@ -161,7 +161,6 @@ def test_cluster_refuses_to_mix_mysql_and_mariadb_sources(
     assert "a mariadb server" in (text := refused(source, "mysql")) and "a mysql source" in text
     cluster.start_receiver(source)  # its flavor is detected
     wait_for(lambda: node.get("/binlog/files") != [], what="the first file")
-    wait_for(lambda: "flavor stored" in node.output(), what="the flavor to be stored")
     assert node.get("/channels")[0]["flavor"] == "mariadb"
     source.execute("CREATE DATABASE later")
     gtids = source.gtid_executed()

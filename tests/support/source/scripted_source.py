@@ -190,7 +190,6 @@ async def pulling(source: ScriptedSource, *more: str, **options) -> AsyncIterato
     is_full = options.pop("is_full", lambda: False)
     attached = options.pop("attached", tuple)
     attached_now = options.pop("attached_now", None)
-    options.pop("lowest_version", None)
     channel_name = options.pop("channel_name", "")
     async with serving(source):
         pull = Pull(

@@ -309,7 +309,7 @@ async def test_receiver_reconnects_when_a_newer_receiver_session_is_committed():
     source = source_of(file, executed=f"{A_TEXT}:1-3")
     async with pulling(source) as pull:
         await pull.until(lambda: pull.node.state.visible.position == file.position)
-        foreign = ReceiverSession(epoch=1, source_uuid=SOURCE_UUID, term=1, member_id=9)
+        foreign = ReceiverSession(epoch=1, source_uuid=SOURCE_UUID, source_address=source.address, term=1, member_id=9)
         pull.node.held.command(Command(receiver_session=foreign))
         file.transaction(A, 3, DDL)
         source.send(*[e.event for e in file.events[-2:]])

@@ -107,7 +107,7 @@ async def test_source_restored_from_backup_is_detected_after_an_interrupted_hist
         return True
 
     source = disturbed(file)
-    async with pulling(source, lowest_version=4) as pull:
+    async with pulling(source) as pull:
         await pull.until_whole(file)
         source.instead = instead
         put_back(source)
@@ -122,7 +122,7 @@ async def test_source_that_refuses_the_divergence_check_needs_the_accept_unprove
 
     file = file_of(ALL)
     source = disturbed(file)
-    async with pulling(source, lowest_version=4) as pull:
+    async with pulling(source) as pull:
         await pull.until_whole(file)
         source.instead = instead
         put_back(source)
@@ -140,7 +140,7 @@ async def test_history_comparison_rejects_a_different_server_uuid_at_the_source_
 
     file = file_of(ALL)
     source = disturbed(file)
-    async with pulling(source, lowest_version=4) as pull:
+    async with pulling(source) as pull:
         await pull.until_whole(file)
         source.instead = instead
         login = inquiry.SourceLoginParameters(config=pull.config(source.address), address=source.address)
