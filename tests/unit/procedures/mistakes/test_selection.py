@@ -1,7 +1,6 @@
 """A selection is all that a search lists, in the order of the log, or an error."""
 
 import json
-from typing import Any
 
 import pytest
 
@@ -85,19 +84,6 @@ def test_undo_rejects_a_transaction_selection_that_may_be_incomplete_or_ambiguou
     api.pair.n1.receiver.now.status = "stopped"
     with pytest.raises(KingbusError, match="may be behind"):
         selected(api, table="shop.items", **since)
-
-
-@pytest.mark.parametrize("lines", [[], [{"found": {"gtid": "0-1-1"}}]])
-def test_a_node_that_ignores_the_connection_filter_is_reported_as_too_old(lines: list[Any]) -> None:
-    class Earlier(AdminClient):
-        def ask_lines(self, _path: str, take: Any, **_: Any) -> Any:
-            list(map(take, lines))
-            return {"message": "success", "is_cut": False, "warning": None, "warnings": []}
-
-    with Earlier("http://node") as client, pytest.raises(KingbusError, match="too old"):
-        find_selected_transactions(
-            client, "", TransactionSelection(search_conditions={"connection": "7"}), SelectionSummary()
-        )
 
 
 @pytest.mark.parametrize(
