@@ -108,7 +108,7 @@ def _find_attach_warnings(source: SyncerStatusData) -> Iterator[str]:
 
     # Warn about former sources that have not been made replicas yet. After a crash, such a server still has source-side
     # semi-sync on, so its replication applier would wait for acknowledgements that never come.
-    lost = [old["mysql_addr"] for old in source.get("retired", ()) if old.get("awaits_rejoin")]
+    lost = [old["mysql_addr"] for old in source["retired"] if old.get("awaits_rejoin")]
     for address in () if is_managed(source) else filter(None, lost):
         rejoin = f"`{format_source_rejoin_command(address)}`"
         yield f"a former source ({address}) needs more than these statements to become a replica safely: {rejoin}"

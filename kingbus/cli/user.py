@@ -229,7 +229,7 @@ def _add_accepted_risks(body: CreateUser | ChangeUser, *, missing_tables: bool, 
 
 
 def _print_account_warnings(account: NewUserData) -> None:
-    for warning in account.get("warnings", ()):
+    for warning in account["warnings"]:
         print_stderr(f"kingbus: {warning}")
 
 
@@ -318,7 +318,7 @@ def drop(
     else:
         print_stdout(f"dropped user {name}@{host}" if host else f"dropped user {name}")
     for each in left:
-        if each["name"] == name and not host and each.get("channel", "") == channel:
+        if each["name"] == name and not host and each["channel"] == channel:
             command = format_shell_arguments(name, host=each["host"], channel=channel)
             print_stderr(f"{name}@{each['host']} remains; to drop it too: `kingbus user drop {command}`")
 

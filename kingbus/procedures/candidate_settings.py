@@ -42,9 +42,9 @@ class Disputed(NamedTuple):
     @classmethod
     def from_status(cls, status: SyncerStatusData) -> Disputed:
         return cls(
-            status.get("changed_settings", ()),
-            status.get("holder_of_accounts", ""),
-            status.get("uncompared_source", ""),
+            status["changed_settings"],
+            status["holder_of_accounts"],
+            status["uncompared_source"],
         )
 
     @classmethod

@@ -83,7 +83,7 @@ def enable_semi_sync_replication(
         is_stored = timeout == LOSSLESS_SEMI_SYNC_SETTINGS["timeout"] and not is_commit_safety_unrecorded(now)
         if now.get("commits_are_safe") and is_stored and not now.get("known_loss"):
             return None
-        texts = [f"{each['text']} ({each['action']})" for each in now.get("problems", ())]
+        texts = [f"{each['text']} ({each['action']})" for each in now["problems"]]
         return "; ".join(texts) or (
             "the relay has not seen yet that commits are safe, meaning that each commit waits for its acknowledgement"
         )
@@ -92,7 +92,7 @@ def enable_semi_sync_replication(
         member.api.patch_binlog_syncer_config({"semi_sync": is_on}, channel=channel)
 
     def poll_lockout_warning() -> str | None:
-        is_warned = any(each["code"] == ProblemCode.LOCKOUT_RISK for each in status().get("problems", ()))
+        is_warned = any(each["code"] == ProblemCode.LOCKOUT_RISK for each in status()["problems"])
         return "the relay has not noticed its new privilege at the source yet" if is_warned else None
 
     before = status()
@@ -173,7 +173,7 @@ def _grant_at_candidate(
 ) -> list[str]:
     """Grant the relay the reserved connection at a possible source, and return notes."""
     address = row["address"]
-    if not row.get("is_approved", True):
+    if not row["is_approved"]:
         # The operator has not named this server, so it must not be sent the password.
         why = f"its address is not approved ({format_approve_address_command(address)})"
         return [describe_unchecked_server(address, why)]

@@ -125,7 +125,7 @@ def disable_semi_sync_replication(
                 channel=channel,
                 seconds=exit_notice.GUARD_WARNING_SECONDS,
             )
-    is_held = any(each["code"] == ProblemCode.FOUNDER_UNHEARD for each in status.get("problems", ()))
+    is_held = any(each["code"] == ProblemCode.FOUNDER_UNHEARD for each in status["problems"])
     if (status["semi_sync"] or is_held) and is_relay_source(status, state):
         try:
             poll_until_semi_sync_ready(member, lambda: _disable_relay_semi_sync(member, channel), report)
@@ -206,7 +206,7 @@ def _record_commits_are_unprotected(
 
 def _is_former_source(status: SyncerStatusData, state: DatabaseServerFacts) -> bool:
     return not is_relay_source(status, state) and any(
-        old["mysql_addr"] == state.address or old["server_uuid"] == state.uuid for old in status.get("retired", ())
+        old["mysql_addr"] == state.address or old["server_uuid"] == state.uuid for old in status["retired"]
     )
 
 

@@ -102,6 +102,7 @@ def _source_status(world: World) -> dict[str, Any]:
         "status": "running" if world.is_pulling else "connecting",
         "error": "" if world.relay_reaches(source) else "no answer",
         "mysql_addr": choice.address,
+        "hosting": "own",
         "current_addr": choice.address,
         "semi_sync": world.asks_for_semi_sync,
         "known_loss": known_loss(choice, relay.CONFIGS[view["semi_sync"]], unseen_seconds=60),

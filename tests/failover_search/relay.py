@@ -231,6 +231,10 @@ def state_of(key: ViewKey, candidate: int, gtids: mysql.Gtids, *, is_mariadb: bo
         "semi_sync_active": asks and is_running,
         "syncer_uuid": "",
         "syncer_id": 0,
+        "hosting": "own",
+        **dict.fromkeys(
+            ("purged_gtid_set", "given_up_gtid_set", "harmless_gtid_set", "mysql_user", "safety_doubt"), ""
+        ),
         "known_loss": safety.known_loss(choice, CONFIGS[asks], unseen_seconds=60),
         "differing": [choice.server_uuid] if is_rolled_back else [],
         "hung_source": choice.address if state == HUNG else "",
@@ -239,7 +243,7 @@ def state_of(key: ViewKey, candidate: int, gtids: mysql.Gtids, *, is_mariadb: bo
         "promotion": view_of(key)["promotion"],
     }
     host, port = RELAY_ADDRESS.split(":")
-    nodes: Any = [{"host": host, "port": int(port)}]
+    nodes: Any = [{"host": host, "port": int(port), "up": True}]
     return relay_state(status, nodes, to=ADDRESSES[candidate])
 
 

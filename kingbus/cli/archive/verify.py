@@ -139,7 +139,7 @@ def verify_all_archived_files(archive: VerifiableArchive) -> ArchiveVerification
 
         names = [file["name"] for file in files if file["name"] not in missing]
         faults += [{"file": name, "problem": problem} for name in names if (problem := archive.check(name, count))]
-    return {"files": len(files), "bytes": read, "faults": faults, "gaps": listed.get("gaps", [])}
+    return {"files": len(files), "bytes": read, "faults": faults, "gaps": listed["gaps"]}
 
 
 def open_archive_store(place: str | None, file: Path) -> EncryptingStore:

@@ -34,7 +34,7 @@ class RunningNodeBinlogFiles:
                 has_all_events=row["complete"],
                 previous_gtids=_parse_previous_gtids(row["name"], row["previous_gtids"]),
                 missing_gtids_before=GtidSet.parse(row.get("missing_before") or ""),
-                follows_gap=row.get("follows_gap", False),
+                follows_gap=row["follows_gap"],
             )
             for row in self._api.get_binlog_files(channel=self._channel)
         ]

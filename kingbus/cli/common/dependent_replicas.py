@@ -51,7 +51,7 @@ def _list_steps_in_channel(
 
     sources = api.get_binlog_server_nodes(channel=channel, seconds=_REPLY_SECONDS_MAX)
     source = api.get_binlog_syncer_status(channel=channel, seconds=_REPLY_SECONDS_MAX)
-    recorded = {row["identity"]: row for row in source.get("instances", ())}
+    recorded = {row["identity"]: row for row in source["instances"]}
     others = [each for each in attachment.rank_nodes_as_replica_source(sources) if each["name"] not in leaving]
     if not others:
         yield f"no other member listens for replicas; start a listener: {START_LISTENER_COMMAND}"

@@ -599,11 +599,11 @@ def _print_omitted_transactions(plan: RecoveryPlanData, left_out: GtidSet) -> No
     if not left_out:
         return
     dependent = gtids_depending_on_skipped(plan).count()
-    doubtful = GtidSet.parse(plan.get("doubtful_gtid_set", "")).count()
+    doubtful = GtidSet.parse(plan["doubtful_gtid_set"]).count()
     print_stdout("", f"Left out: {named(left_out)}.")
     also = f"; that may have another result: {doubtful:,}" if doubtful else ""
     print_stdout(f"Later transactions that depend on the left-out changes: {dependent:,}{also}.")
-    later = (*(stop["later"] for stop in plan["stops"]), plan.get("later", []))
+    later = (*(stop["later"] for stop in plan["stops"]), plan["later"])
     listed = {transaction["gtid"]: transaction for transactions in later for transaction in transactions}
     for transaction in listed.values():
         tables = ", ".join(map(escape_and_truncate, transaction["tables"]))

@@ -333,7 +333,7 @@ def status(
         show_json(reply)
         return
     show_fields(format_source_status_fields(reply))
-    for each in reply.get("problems", ()):
+    for each in reply["problems"]:
         print_prose(f"! {each['text']} ({each['action']})")
 
 

@@ -305,7 +305,7 @@ def _look_before_switch(
         status = member.api.get_binlog_syncer_status(channel=request.channel, seconds=_WARNING_SECONDS_MAX)
     except KingbusError:
         return options
-    source, warnings = status["current_addr"] or status["mysql_addr"], [status.get("file_names_warning", "")]
+    source, warnings = status["current_addr"] or status["mysql_addr"], [status["file_names_warning"]]
     if source and source != request.candidate_address:
         is_lost = status.get("code") == SourceDecisionCode.UNREACHABLE
         if options is not None:

@@ -100,7 +100,7 @@ def iter_recorded_servers(admin: str, token_file: Path | None, channel: str | No
         names = [each["name"] for each in api.get_channels() if each["source"]] if channel is None else [channel]
         sources = [api.get_binlog_syncer_status(channel=name) for name in names]
     for source in sources:
-        others = [each["address"] for each in source.get("instances") or () if each.get("is_approved", True)]
+        others = [each["address"] for each in source.get("instances") or () if each["is_approved"]]
         yield from filter(None, dict.fromkeys([source["current_addr"] or source["mysql_addr"], *others]))
 
 

@@ -104,7 +104,7 @@ class AttachInspector:
         # received the newest transactions first.
         relay = self._wait_until_relay_has_gtids(facts, had.filter_by_uuids(known.uuids()), relay)
         status = self._member.api.get_binlog_server_nodes(channel=self._channel)
-        purged = GtidSet.parse(status.get("purged_gtid_set", str(relay.purged)))
+        purged = GtidSet.parse(status["purged_gtid_set"])
         known = known.union(relay.executed.subtract(relay.accepted_lost_gtids))
         is_mariadb = facts.dialect.is_mariadb
         foreign = executed.subtract(known).subtract(relay.harmless_gtids)

@@ -28,7 +28,7 @@ _OWN_HOOK_KEY: Final = "", ""
 
 
 def is_on_record(view: GuardViewData, address: str, task: Task) -> bool:
-    return task in view.get("failures", {}).get(address, ())
+    return task in view["failures"].get(address, ())
 
 
 class FailureReporter:
@@ -47,7 +47,7 @@ class FailureReporter:
 
     def note_view(self, view: GuardViewData, name: str, *, has_hook: bool) -> None:
         """Make the leader's list of the guards with a hook right for this guard, whose name is `name`."""
-        self._is_storable = view.get("keeps_failures", False)
+        self._is_storable = view["keeps_failures"]
         if not self._is_storable:
             return
         known = view["hook_guards"]

@@ -206,7 +206,7 @@ def is_server_action_outdated(decided: GuardViewData, latest: GuardViewData, add
     """
     keys = "source", "promotion", "maintenance_until"
     before, now = (
-        [DatabaseInstance.from_api_row(row) for row in view.get("instances", ()) if row["address"] == address]
+        [DatabaseInstance.from_api_row(row) for row in view["instances"] if row["address"] == address]
         for view in (decided, latest)
     )
     return before != now or any(decided.get(key) != latest.get(key) for key in keys)
@@ -242,7 +242,7 @@ def is_source_a_read_only_replica(view: GuardViewData, facts: DatabaseServerFact
     """Tell whether the server that the relay reads from is itself a read-only replica of another server. The guard must
     not make such a server writable.
     """
-    evidence = view.get("primary_evidence", "")
+    evidence = view["primary_evidence"]
     if facts.is_writable or evidence == "promoted":
         return False
     # The server has written its own transactions, so it has been a primary. Treat it as a replica only if one of its
@@ -300,18 +300,18 @@ def list_channels_to_move(view: GuardViewData, facts: DatabaseServerFacts, ours:
     links = [each for each in facts.links if each.address != view["source"] and channel_connects_to(each, ours)]
     if not links:
         # A replica that has restarted knows only the address of its source.
-        removed = view.get("removed_listeners", ())
+        removed = view["removed_listeners"]
         links = [each for each in facts.links if each.address in removed and not (each.source_id or each.source_uuid)]
     return [each for each in links if each.is_by_gtid and _needs_other_node(view, facts, each)]
 
 
 def _needs_other_node(view: GuardViewData, facts: DatabaseServerFacts, link: ReplicaStatus) -> bool:
-    if link.address in view.get("removed_listeners", ()):
+    if link.address in view["removed_listeners"]:
         # MySQL's list of the nodes may have only removed ones.
         return link.cannot_connect or has_given_up_connecting(facts, link)
     if facts.dialect.supports_connection_failover:
         return False
-    if link.address in view.get("leaving_listeners", ()):
+    if link.address in view["leaving_listeners"]:
         return link.receives != "No"
     # The node may return, so let MariaDB apply its relay log first, which a move would discard.
     return link.cannot_connect and link.applies and not (facts.dialect.is_mariadb and link.has_backlog)

@@ -184,7 +184,7 @@ class Guard:
                     continue
                 if view["promotion"] is None or view["promotion"]["state"] not in OPEN:
                     servers = self._list_comparable_servers(view)
-                    self._comparer.compare_due(view["source"], servers, view.get("review_revision", 0))
+                    self._comparer.compare_due(view["source"], servers, view["review_revision"])
                 if self._options.start_watch is not None:
                     # Without semi-sync, no commit waits for the node, and no guard opens a restarted source.
                     self._options.start_watch.survey_if_due(
@@ -501,7 +501,7 @@ class Guard:
                 )
                 self._watchers[entry.address] = watcher
                 threading.Thread(target=self._poll_server_until_stopped, args=(watcher,), daemon=True).start()
-        permitted = {each["address"] for each in view.get("instances", ()) if each["may_promote"]}
+        permitted = {each["address"] for each in view["instances"] if each["may_promote"]}
         self._unrecorded = [each for each in self._unrecorded if each not in permitted]
         self._warn_of_overridden_marks(view)
         if not view.get("keeps_instances") or self._said.get("record"):
@@ -521,7 +521,7 @@ class Guard:
 
     def _warn_of_overridden_marks(self, view: GuardViewData) -> None:
         """Say once which `--candidate` servers the cluster has on record as not to be promoted."""
-        for row in view.get("instances", ()):
+        for row in view["instances"]:
             # An address without an identity was never added, so nobody can have marked it.
             if row["identity"] and (address := row["address"]) in self._unrecorded:
                 self._report_if_changed(
@@ -535,7 +535,7 @@ class Guard:
         """Return the database servers that the guard watches, by address. These are the servers registered with the
         cluster, plus the source, former sources and `--candidate` servers that are not registered yet.
         """
-        rows, parsed = view.get("instances", []), self._parsed_instances
+        rows, parsed = view["instances"], self._parsed_instances
         if parsed[0] != rows:
             parsed = rows, {each["address"]: DatabaseInstance.from_api_row(each) for each in rows}
         self._parsed_instances, found = (rows, parsed[1]), dict(parsed[1])
@@ -608,7 +608,7 @@ class Guard:
         # versions affect which candidate is best.
         found += [replace(each, may_promote=False) if named else each for each in entries.values()]
         judged = [self._watchers[each.address].sight.judge_as_candidate(each) for each in found]
-        unknown = {row["address"]: row.get("unknown_to_proxies", 0) for row in view.get("instances", ())}
+        unknown = {row["address"]: row["unknown_to_proxies"] for row in view["instances"]}
         judged = [
             replace(each, unknown_to_proxies=unknown.get(each.address, 0), trouble=self._find_trouble(each, view))
             for each in judged

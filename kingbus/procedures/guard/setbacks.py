@@ -31,7 +31,7 @@ def find_trouble(address: str, view: GuardViewData, *, silent_seconds: float) ->
     """Return a sign that the promotion of a fit server would get stuck, or ""."""
     if silent_seconds > _LATE_POLL_SECONDS:
         return "its answer to the guard is overdue"
-    if any(row["address"] == address and row.get("verdict") == "unreachable" for row in view.get("instances", ())):
+    if any(row["address"] == address and row.get("verdict") == "unreachable" for row in view["instances"]):
         return "the leader's last login there has failed"
     return ""
 

@@ -231,7 +231,7 @@ class GuardStepExecutor:
     def _repoint_replica_to_other_node(self, view: GuardViewData, facts: DatabaseServerFacts) -> None:
         # Use a short timeout, because this thread also polls the replica, and a failover needs recent poll results.
         sources = self.member.api.get_binlog_server_nodes(channel=self.options.channel, seconds=2)
-        gone = {*view.get("leaving_listeners", ()), *view.get("removed_listeners", ())}
+        gone = {*view["leaving_listeners"], *view["removed_listeners"]}
         stuck = {link.address: link for link in list_channels_to_move(view, facts, self.ours)}
         # A replica that has received nothing since its last move tries the nodes in turn, because it may be unable to
         # reach any of the least used ones.

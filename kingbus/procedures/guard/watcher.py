@@ -279,7 +279,7 @@ class ServerWatcher:
 
         A refusal at the source is an obstacle to a failover, and is reported as that.
         """
-        row = next((each for each in view.get("instances", ()) if each["address"] == entry.address), None)
+        row = next((each for each in view["instances"] if each["address"] == entry.address), None)
         is_refused = _is_login_rejected_by_server(error) or isinstance(error, CertificateRefusedError)
         if not is_refused or row is None or not entry.identity or entry.role in {ROLE_SOURCE, ROLE_SEEDING}:
             return

@@ -84,7 +84,7 @@ def repoint(
     sources: ReplicaSourcesData,
 ) -> None:
     """Point a channel at `node`, and start the threads that run in `link`. The caller holds the locks."""
-    if obstacle := find_move_obstacle(facts, link, GtidSet.parse(sources.get("purged_gtid_set", ""))):
+    if obstacle := find_move_obstacle(facts, link, GtidSet.parse(sources["purged_gtid_set"])):
         raise KingbusError(f"{server.address} cannot move to another node now: {obstacle}")
     old = settings.read_channel_options(server, link.name)
     options = {"HOST": quoted(node.host), "PORT": str(node.port)}

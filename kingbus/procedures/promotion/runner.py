@@ -470,7 +470,7 @@ class Promotion:
         # that server read-only later changes the settings on which the check relies.
         if old.state is not None and self._was_unprotected is None:
             entry = self._relay.instances(relay).get(old.address)
-            started = entry.get("started", 0) if entry else 0
+            started = entry["started"] if entry else 0
             self._was_unprotected = may_have_lacked_semi_sync(
                 old.state, verified_start=started or None, by_guard=self._options.by_guard and entry is not None
             )

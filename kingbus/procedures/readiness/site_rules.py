@@ -26,7 +26,7 @@ def list_unmet_relay_requirements(
     if status["status"] != "running":
         text = f"the receiver is {status['status']}"
         yield UnmetRequirement(feature=CheckedFeature.RELAY, text=text, action="kingbus source status")
-    for problem in status.get("problems", ()):
+    for problem in status["problems"]:
         if problem["code"].startswith(_SEMI_SYNC_PROBLEM_CODE_PREFIXES):
             action = problem.get("step") or remove_backticks(problem["action"])
             yield UnmetRequirement(feature=CheckedFeature.SEMI_SYNC, text=problem["text"], action=action)

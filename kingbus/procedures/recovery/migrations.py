@@ -85,7 +85,7 @@ def find_migrations_affected_by_skipping(
     Call this before the restored server `target` applies anything. If `target` is None, only data migrations are found.
     Raises KingbusError.
     """
-    if not (changes := plan.get("left_out_tables", {})):
+    if not (changes := plan["left_out_tables"]):
         return MigrationFindings()
     names = {name for some in changes.values() for name in some}
     own = history.find_selected_transactions(TransactionSelection(gtids=left_out), SelectionSummary(), GtidSet())

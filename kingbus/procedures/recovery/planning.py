@@ -239,11 +239,11 @@ def recorded_skipped_gtids(status: RestoredServerStatus, plan: RecoveryPlanData)
     """Return the GTIDs that, according to the relay's records, earlier recoveries have skipped on this
     database server.
     """
-    return GtidSet.parse(plan.get("left_out_at", {}).get(server_identity_of(status), ""))
+    return GtidSet.parse(plan["left_out_at"].get(server_identity_of(status), ""))
 
 
 def gtids_lost_in_source_change(plan: RecoveryPlanData) -> GtidSet:
     """Return the GTIDs that a recovery omits because they were lost in a change of source: the old source committed
     them, but the new source never applied them.
     """
-    return GtidSet.parse(plan.get("given_up", ""))
+    return GtidSet.parse(plan["given_up"])

@@ -46,7 +46,7 @@ def _goes_beyond(gtids: GtidSet, other: GtidSet) -> bool:
 
 def is_filter_outdated(plan: RecoveryPlanData, identity: str, *, is_anew: bool) -> bool:
     """Tell whether the server has a table filter on record, but no data that came through it."""
-    record = plan.get("filtered_at", {}).get(identity)
+    record = plan["filtered_at"].get(identity)
     if record is None:
         return False
     applied = find_missing_gtids(GtidSet.parse(record["since"]), GtidSet.parse(plan["from"]))

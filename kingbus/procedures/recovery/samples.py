@@ -158,10 +158,10 @@ def compare_sample_with_binlog(
     events just before and after that position. Nothing is changed.
     """
     logged = _make_row_sampler(target, wanted)
-    for left_out in plan.get("left_out_at", {}).values():
+    for left_out in plan["left_out_at"].values():
         logged.unsure.update(iter_gtid_strings(GtidSet.parse(left_out)))
     end = GtidSet.parse(plan["end"])
-    received = history.fetch_received_gtids().subtract(GtidSet.parse(plan.get("given_up", "")))
+    received = history.fetch_received_gtids().subtract(GtidSet.parse(plan["given_up"]))
     ahead = find_missing_gtids(at, received)
     earlier, has_gap = _find_newest_transactions(history, received.subtract(ahead))
     history.stream_transactions([] if has_gap else _newest_within_byte_limit(earlier), logged)

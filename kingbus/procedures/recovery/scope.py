@@ -54,7 +54,7 @@ def determine_recovery_table_filter(
     start = GtidSet.parse(plan["from"])
     reseeded = f"kingbus source reseeded {server_uuid}"
     reseeded += f" --channel {quote_shell_word(channel)}" if channel else ""
-    record = plan.get("filtered_at", {}).get(server_uuid)
+    record = plan["filtered_at"].get(server_uuid)
     if may_add and reuse.is_filter_outdated(plan, server_uuid, is_anew=is_anew):
         record = None
     added = selection.patterns_added_by_earlier_run(record, only, start) if may_add else []

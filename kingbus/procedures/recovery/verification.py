@@ -316,7 +316,7 @@ class RecoveryVerifier:
         purpose.
         """
         has_left_out = find_missing_gtids(at, self._planner.left_out) != self._planner.left_out
-        changes = plan.get("left_out_tables", {}).values() if has_left_out else ()
+        changes = plan["left_out_tables"].values() if has_left_out else ()
         spared = {name.casefold() for names in changes for name in names}
 
         def is_wanted(table: QualifiedTableName) -> bool:

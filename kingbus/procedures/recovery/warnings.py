@@ -125,15 +125,15 @@ def reject_dependent_transactions(plan: RecoveryPlanData) -> None:
     if not found:
         return
     hint = "see them all: kingbus recover plan --list-dependent. To apply them: --accept-dependent"
-    chain = GtidSet.parse(plan["chain_gtid_set"]) if "chain_gtid_set" in plan else found
+    chain = GtidSet.parse(plan["chain_gtid_set"])
     if chain and not has_too_many_gtids_to_list(chain):
         more = chain.subtract(found).count()
         also = f", and {more:,} more depending on them" if more else ""
         hint += f". To leave them out too{also}: --without {chain}"
-    listed = [*(each for stop in plan["stops"] for each in stop["later"]), *plan.get("later", ())]
+    listed = [*(each for stop in plan["stops"] for each in stop["later"]), *plan["later"]]
     ddl = [each for each in listed if each["kind"] == CHANGE_KIND_DDL and not each.get("is_doubtful")]
     which = _format_first_gtid_and_count(found)
-    if ddl and CHANGE_KIND_DDL not in plan.get("left_out_tables", {}):
+    if ddl and CHANGE_KIND_DDL not in plan["left_out_tables"]:
         which += f". {ddl[0]['gtid']} is DDL on {format_first_names(ddl[0]['tables'])}"
         hint += ". After an online schema change, use kingbus recover undo instead"
     raise RestoredServerError(
@@ -144,7 +144,7 @@ def reject_dependent_transactions(plan: RecoveryPlanData) -> None:
 
 
 def skipped_transaction_warnings(plan: RecoveryPlanData) -> Iterator[str]:
-    if doubtful := GtidSet.parse(plan.get("doubtful_gtid_set", "")):
+    if doubtful := GtidSet.parse(plan["doubtful_gtid_set"]):
         yield (
             "because this recovery skips transactions, later transactions met other rows at the "
             "source than on the restored server, so their result may be wrong: "

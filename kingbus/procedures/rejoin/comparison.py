@@ -55,8 +55,8 @@ class GtidHistoryComparer:
         executed = executed_at(server)
         status = self._member.api.get_binlog_syncer_status(channel=self._request.channel)
         relayed = GtidSet.parse(status["executed_gtid_set"])
-        had = relayed.subtract(GtidSet.parse(status.get("given_up_gtid_set", "")))
-        had.update(GtidSet.parse(status.get("harmless_gtid_set", "")))
+        had = relayed.subtract(GtidSet.parse(status["given_up_gtid_set"]))
+        had.update(GtidSet.parse(status["harmless_gtid_set"]))
         purged = GtidSet.parse(status["purged_gtid_set"])
 
         def compared() -> SharedAndUnreplicatedGtids:

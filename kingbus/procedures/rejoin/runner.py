@@ -479,7 +479,7 @@ class FormerSourceRejoiner:
 
     def _check_no_commit_was_confirmed(self, log: UnreplicatedTransactions, before: DatabaseServerFacts) -> None:
         status = self._member.api.get_binlog_syncer_status(channel=self._options.channel)
-        losses = {old["server_uuid"]: old.get("lost_at") for old in status.get("retired", ())}
+        losses = {old["server_uuid"]: old.get("lost_at") for old in status["retired"]}
         lost = losses.get(before.uuid)
         lost_at = datetime.fromisoformat(lost).timestamp() if lost else 0.0
         why = next(confirmation.reasons_commits_may_be_confirmed(log.runs.all, before, lost_at=lost_at), "")

@@ -27,14 +27,14 @@ _SILENT_DIFFERENCES: Final = frozenset(
 
 def require_same_results(status: SyncerStatusData, primary: Behaviour, account: OperatorAccount, address: str) -> None:
     """Refuse a switchover to a server at which statements would have other results."""
-    if any(each["code"] == ProblemCode.COMMITS_WAIT for each in status.get("problems", ())):
+    if any(each["code"] == ProblemCode.COMMITS_WAIT for each in status["problems"]):
         return  # That is an outage, although the primary answers.
     found = []
     # The promotion reports a candidate that cannot be read.
     with suppress(ServerError), closing(account.create_server_connection(address)) as server:
         found = find_differences(hide_secrets(primary), hide_secrets(read_behaviour(server)))
     # Where the primary has a wrong value since its own promotion, the candidate may have the right one.
-    names = _SILENT_DIFFERENCES.difference(status.get("changed_settings", ()))
+    names = _SILENT_DIFFERENCES.difference(status["changed_settings"])
     if found := [each for each in found if each.name in names]:
         raise UnacceptedRiskError(
             describe_differences(primary.address, address, found),
@@ -45,11 +45,11 @@ def require_same_results(status: SyncerStatusData, primary: Behaviour, account: 
 
 def list_undone(status: SyncerStatusData, *, accepts_settings: bool) -> list[str]:
     """Name what the applications still miss after a promotion. Lost commits were accepted, or never promised."""
-    codes = {each["code"] for each in status.get("problems", ())}
+    codes = {each["code"] for each in status["problems"]}
     harmful = _SILENT_DIFFERENCES.union(each.name for each in HANDED_OVER)
     is_left = {
         "scheduled events": ProblemCode.PROMOTION_EVENTS in codes,
         "accounts": ProblemCode.PROMOTION_ACCOUNTS in codes,
-        "settings": not (accepts_settings or harmful.isdisjoint(status.get("changed_settings", ()))),
+        "settings": not (accepts_settings or harmful.isdisjoint(status["changed_settings"])),
     }
     return [name for name, value in is_left.items() if value]

@@ -52,18 +52,18 @@ class Preview:
         thread = threading.Thread(target=self._examine_servers, args=(status, source, stored), daemon=True)
         thread.start()
         thread.join(_OUTAGE_SECONDS_MAX if _may_answer(status) else _CANDIDATE_SECONDS_MAX)
-        do_commits_wait = any(each["code"] == ProblemCode.COMMITS_WAIT for each in status.get("problems", ()))
+        do_commits_wait = any(each["code"] == ProblemCode.COMMITS_WAIT for each in status["problems"])
         if self.former is not None and not do_commits_wait:
             thread.join(_SWITCHOVER_SECONDS_MAX)
         late = [f"the comparison of {self._candidate} with {source} has not ended in time"] if thread.is_alive() else []
         return [*self._warnings, *late]
 
     def _check_proxies(self, status: SyncerStatusData) -> Iterator[str]:
-        row = next((each for each in status.get("instances", ()) if each["address"] == self._candidate), None)
+        row = next((each for each in status["instances"] if each["address"] == self._candidate), None)
         if row is not None:
-            count = row.get("unknown_to_proxies", 0)
+            count = row["unknown_to_proxies"]
         else:
-            proxies = self._member.api.get_cluster_status(seconds=_REQUEST_SECONDS_MAX).get("proxies", ())
+            proxies = self._member.api.get_cluster_status(seconds=_REQUEST_SECONDS_MAX)["proxies"]
             bound = [each for each in proxies if each["channel"] == self._channel and not each.get("follows_servers")]
             count = sum(normalize(self._candidate) not in each["servers"] for each in bound)
         if count:

@@ -22,7 +22,6 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
 from kingbus.inputs.addresses import Address
-from kingbus.mysql.providers import Hosting
 from kingbus.net import resolver
 from kingbus.procedures.channel import attachment
 from kingbus.procedures.loop import PollingLoop
@@ -269,7 +268,7 @@ def get_source_address(status: SyncerStatusData) -> str:
 
 def is_relay_source(status: SyncerStatusData, state: DatabaseServerFacts) -> bool:
     """Return whether the server is the relay's source, judged by its address or its UUID."""
-    retired = {old["server_uuid"] for old in status.get("retired", ())}
+    retired = {old["server_uuid"] for old in status["retired"]}
     is_pulled = (status.get("source_uuid") or "").lower() == state.uuid
     return state.address == get_source_address(status) or (is_pulled and state.uuid not in retired)
 
@@ -278,8 +277,8 @@ def is_commit_safety_unrecorded(status: SyncerStatusData) -> bool:
     """Return whether semi-sync is active, but the cluster has not yet recorded whether the relay has all confirmed
     commits.
     """
-    is_decided = status.get("safety_is_stored", True) or status.get("known_loss")
-    return status["semi_sync_active"] and status.get("keeps_promotions", False) and not is_decided
+    is_decided = status["safety_is_stored"] or status.get("known_loss")
+    return status["semi_sync_active"] and status["keeps_promotions"] and not is_decided
 
 
 def wait_for_commit_safety_record(member: ClusterConnection, channel: str) -> list[str]:
@@ -351,13 +350,13 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
     upstream = {name for each in sources for name in (each["mysql_addr"], each.get("server_uuid"))}
     return RelayState(
         is_changed=present == to,
-        hosting=status.get("hosting") or Hosting.OWN,
+        hosting=status["hosting"],
         status=status["status"],
         error=status["error"],
         executed=GtidSet.parse(status["executed_gtid_set"]),
-        purged=GtidSet.parse(status.get("purged_gtid_set", "")),
-        accepted_lost_gtids=GtidSet.parse(status.get("given_up_gtid_set", "")),
-        harmless_gtids=GtidSet.parse(status.get("harmless_gtid_set", "")),
+        purged=GtidSet.parse(status["purged_gtid_set"]),
+        accepted_lost_gtids=GtidSet.parse(status["given_up_gtid_set"]),
+        harmless_gtids=GtidSet.parse(status["harmless_gtid_set"]),
         asks_for_semi_sync=status["semi_sync"],
         is_semi_sync_active=status["semi_sync_active"],
         old_source_address=former["mysql_addr"] or "",
@@ -370,20 +369,20 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
             | {status["syncer_uuid"].lower(), derive_server_identity("", status["syncer_id"])}
         )
         - {"", derive_server_identity("", 0)},
-        down=frozenset(str(Address(host=e["host"], port=e["port"])) for e in nodes if not e.get("up", True)),
+        down=frozenset(str(Address(host=e["host"], port=e["port"])) for e in nodes if not e["up"]),
         upstream=frozenset(filter(None, (*upstream, *status["mysql_addrs"]))) - {to},
         retired=frozenset(each.get("server_uuid") or "" for each in retired),
         source=present,
         source_uuid=own["server_uuid"].lower(),
-        user=status.get("mysql_user", ""),
+        user=status["mysql_user"],
         has_option_files=setup_site.has_option_files(status),
         prefers_tls=status.get("mysql_user") == setup_site.RELAY_USER
         or status.get("tls") in {"required", "verify-ca", "verify-identity"},
-        hung_source=status.get("hung_source", ""),
-        known_loss=status.get("known_loss", ""),
-        safety_doubt=status.get("safety_doubt", ""),
-        has_source_lost_transactions=former.get("server_uuid") in status.get("differing", ()),
-        keeps_instances=status.get("keeps_instances", False),
-        keeps_promotions=status.get("keeps_promotions", False),
+        hung_source=status["hung_source"],
+        known_loss=status["known_loss"],
+        safety_doubt=status["safety_doubt"],
+        has_source_lost_transactions=former.get("server_uuid") in status["differing"],
+        keeps_instances=status["keeps_instances"],
+        keeps_promotions=status["keeps_promotions"],
         promotion=parse_promotion_record(last) if (last := status.get("promotion")) else None,
     )

@@ -93,6 +93,6 @@ def list_further_warnings(status: SyncerStatusData, notes: Sequence[str]) -> lis
     advised = [each.statements for each in notes if isinstance(each, GrantNote)]
     return [
         f"{each['text']}. To do: {each['action']}"
-        for each in status.get("problems", ())
+        for each in status["problems"]
         if each["code"] == ProblemCode.LOCKOUT_RISK and each.get("statements") not in advised
     ]

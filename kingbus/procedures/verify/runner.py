@@ -44,7 +44,7 @@ class ServerDataComparison(DataComparison):
         self._member = member
         self._relay = member.api.get_binlog_syncer_status(channel=options.channel)
         self._relay_gtids = GtidSet.parse(self._relay["executed_gtid_set"]).subtract(
-            GtidSet.parse(self._relay.get("given_up_gtid_set", ""))
+            GtidSet.parse(self._relay["given_up_gtid_set"])
         )
         self._source_address = get_source_address(self._relay)
         super().__init__(options, bar, options.reference_address or self._source_address, self._relay["mysql_user"])
@@ -52,7 +52,7 @@ class ServerDataComparison(DataComparison):
     def run(self) -> VerifyReport:
         with ExitStack() as stack:
             servers, facts = self._connect(stack)
-            if facts[1].uuid in self._relay.get("differing", ()):
+            if facts[1].uuid in self._relay["differing"]:
                 raise _unfit_reference_error(f"{facts[1].address} {_OTHER_HISTORY}")
             suspect, suspect_number = self._report_start_times_and_filters(servers)
             source = self._connect_to_source(stack, servers, facts)
@@ -96,7 +96,7 @@ class ServerDataComparison(DataComparison):
                     break
                 return f"lacks transactions of the relay ({escape_and_truncate(str(missing), 200)})"
             time.sleep(0.1)
-        return _OTHER_HISTORY if facts.uuid in self._relay.get("differing", ()) else ""
+        return _OTHER_HISTORY if facts.uuid in self._relay["differing"] else ""
 
     def _report_start_times_and_filters(self, servers: list[AdminServerConnection]) -> tuple[str, int]:
         """Report the start times and replication filters of both compared servers to the relay cluster, which may then

@@ -32,7 +32,7 @@ def await_goal(context: Context) -> tuple[bool, str]:
         return True, f"Relay: ready, pulling from {status['current_addr']}"
     if context.goal is CheckedFeature.SEMI_SYNC:
         return True, f"Semi-sync: ready, commits at {status['current_addr']} are safe"
-    if writable := [e for e in status.get("problems", ()) if e["code"] == ProblemCode.INSTANCE_STARTS_WRITABLE]:
+    if writable := [e for e in status["problems"] if e["code"] == ProblemCode.INSTANCE_STARTS_WRITABLE]:
         context.notes += [each["action"] for each in writable]
         servers = ", ".join(each["subject"] for each in writable)
         return False, f"Automatic failover: armed, but {servers} would restart writable until the my.cnf has read_only"

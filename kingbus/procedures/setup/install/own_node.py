@@ -135,7 +135,7 @@ class OwnNode:
                 guarded = [
                     e for e in sources if e["semi_sync"] and (ready := e.get("failover")) and ready["is_guarded"]
                 ]
-                rows = (row for each in guarded for row in each.get("instances", ()))
+                rows = (row for each in guarded for row in each["instances"])
                 return [row["address"] for row in rows if row["may_promote"] or row["role"] != ROLE_REPLICA]
         return []
 

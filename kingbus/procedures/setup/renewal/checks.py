@@ -75,7 +75,7 @@ def list_outdated_guards(site: Site, failover: FailoverReadinessData | None, mac
         return []
     if why := failover.get("guards_unknown"):
         raise NotYetError(f"it is unknown whether the guards have the new logins: {why}", hint="kingbus status")
-    revisions = failover.get("secrets_revisions", {})
+    revisions = failover["secrets_revisions"]
     outdated = [name for name in failover["guards"] if revisions.get(name) != site.secrets_revision]
     if outdated and len(failover["guards"]) - len(outdated) < machines:
         raise NotYetError(

@@ -190,7 +190,7 @@ def read_cluster(site: Site, nodes: SiteNodes, *, may_change: bool = False) -> C
         members=read_members(nodes),
         uninstalled={node.name: str(error) for node, error in new.items() if not isinstance(error, NodeWaitingError)},
         approved=[row["address"] for row in rows if row["is_approved"]],
-        proxies=api.get_cluster_status().get("proxies", ()) if site.changes or may_change else (),
+        proxies=api.get_cluster_status()["proxies"] if site.changes or may_change else (),
         recorded=revision.fetch(nodes),
     )
 

@@ -40,6 +40,10 @@ def view(reach="lost", *, state="", candidate="b:1", obstacle="", since=None, re
         "obstacle": obstacle,
         "promotion": {"state": state, "candidate": candidate} if state else None,
         "seconds_since_failover": since,
+        "instances": [],
+        "primary_evidence": "",
+        "leaving_listeners": [],
+        "removed_listeners": [],
     }
 
 

@@ -13,7 +13,8 @@ FAR = replace(B, verdict="behind", seconds_behind=900)
 
 
 def view(number: int, state: str, reach: str = "lost") -> Any:
-    return {"reach": reach, "promotion": {"id": number, "state": state, "candidate": "a", "by_guard": True}}
+    promotion = {"id": number, "state": state, "candidate": "a", "by_guard": True}
+    return {"reach": reach, "promotion": promotion, "instances": []}
 
 
 def test_wait_is_limited_only_while_another_candidate_is_fit():

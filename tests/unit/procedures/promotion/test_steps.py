@@ -252,6 +252,17 @@ def test_new_source_does_not_wait_for_more_semi_sync_replicas_than_exist() -> No
     assert statements.choose_new_source_semi_sync_settings(two, replace(own, clients=1), is_pulled_from=False) == two
 
 
+CONNECTING = {
+    **dict.fromkeys(("error", "executed_gtid_set", "purged_gtid_set", "given_up_gtid_set", "harmless_gtid_set"), ""),
+    **dict.fromkeys(("mysql_user", "hung_source", "known_loss", "safety_doubt"), ""),
+    "status": "connecting",
+    "hosting": "own",
+    "differing": [],
+    "keeps_instances": True,
+    "keeps_promotions": True,
+}
+
+
 @pytest.mark.parametrize(
     ("more", "is_changed"),
     [
@@ -262,7 +273,7 @@ def test_new_source_does_not_wait_for_more_semi_sync_replicas_than_exist() -> No
 def test_promotion_identifies_the_old_source_before_and_after_the_relay_switches(
     more: dict[str, Any], is_changed: bool
 ) -> None:
-    status = {"status": "connecting", "error": "", "executed_gtid_set": "", "semi_sync": False}
+    status = CONNECTING | {"semi_sync": False}
     status |= {"semi_sync_active": False, "syncer_uuid": A, "syncer_id": 7}
     status |= {"mysql_addr": "old:1", "mysql_addrs": ["old:1", "new:1"]}
     found = relay_state(status | more, [], to="new:1")
@@ -273,7 +284,7 @@ def test_promotion_identifies_the_old_source_before_and_after_the_relay_switches
 def test_promotion_ignores_semi_sync_settings_of_a_previously_demoted_source(
     own: str, predecessors: str, known: str
 ) -> None:
-    status = {"status": "connecting", "error": "", "executed_gtid_set": "", "semi_sync": True}
+    status = CONNECTING | {"semi_sync": True}
     status |= {"semi_sync_active": False, "syncer_uuid": A, "syncer_id": 7, "current_addr": "old:1"}
     status |= {"source_semi_sync": {"enabled": own} if own else None, "mysql_addrs": []}
     status["retired"] = [{"mysql_addr": "older:1", "semi_sync": {"enabled": predecessors}}]
