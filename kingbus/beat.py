@@ -8,8 +8,6 @@ import math
 
 import trio
 
-__all__ = ["next_aligned_wakeup_time", "sleep_until_changed"]
-
 _SHORTEST_SLEEP_PERIOD_FRACTION = 1e-3
 """If the next scheduled wake-up of a polling task is less than this fraction of its period away, the task sleeps until
 the following wake-up. This prevents sleeps of almost zero length.

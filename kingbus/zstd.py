@@ -10,8 +10,6 @@ from typing import Final
 
 from zstandard import ZstdCompressor, ZstdDecompressor
 
-__all__ = ["compress_to_zstd_frame", "decompress"]
-
 _idle_compressors: Final[dict[int, list[ZstdCompressor]]] = {}
 """The zstd compressors that are not in use and can be reused, by compression level."""
 _idle_decompressors: Final[list[ZstdDecompressor]] = []

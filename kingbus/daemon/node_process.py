@@ -50,7 +50,7 @@ from kingbus.daemon.wiring.parts import NodeComponents
 from kingbus.errors import KingbusError
 from kingbus.net.sockets import start_listening
 from kingbus.node.invitation import invite_disconnected_members
-from kingbus.node.raft_driver import Removed
+from kingbus.node.status import Removed
 from kingbus.storage.errors import DamagedDatabaseError
 from kingbus.tasks import race
 from kingbus.threads import BlockingCallRunner

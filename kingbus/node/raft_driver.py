@@ -82,18 +82,6 @@ from kingbus.raft.types import (
 )
 from kingbus.transport.codec import ENTRY_BYTES_MAX
 
-__all__ = [
-    "CommittedEntryBatch",
-    "NodeSettings",
-    "NodeStatus",
-    "PeerStatus",
-    "Proposal",
-    "ProposalDroppedError",
-    "RaftDriver",
-    "Removed",
-    "StateMachine",
-]
-
 _log = get_logger("node")
 
 _HEARTBEAT_RESP = MessageType.HEARTBEAT_RESP

@@ -17,8 +17,6 @@ from kingbus.storage.errors import StorageError
 from kingbus.storage.log import RaftLogStore
 from kingbus.storage.state_store import StateStore
 
-__all__ = ["StateDatabaseMismatchError", "apply_raft_entry_to_state", "verify_state_against_raft_log"]
-
 LOG_READ_BYTES = 4 << 20
 METADATA_ROWS_PER_READ = 1000
 

@@ -55,8 +55,6 @@ from kingbus.storage.segment import (
 )
 from kingbus.storage.zeros_ahead import SegmentZeroFiller
 
-__all__ = ["LogWriteResult", "RaftLogAppender", "encode_segment_initial_records"]
-
 COPIED_ENTRY_DATA_BYTES_MAX = 4096
 """The data of a Raft log entry up to this size is copied into the same write buffer as the entry's header. For small
 entries, one shared buffer is cheaper for the kernel than two buffers for each entry.

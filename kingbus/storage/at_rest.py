@@ -37,26 +37,6 @@ from kingbus.crc import crc32
 from kingbus.security.secrets import CLUSTER_KEY_BYTES, NONCE_BYTES, ClusterKeyring
 from kingbus.storage.errors import MissingEncryptionKeyError
 
-__all__ = [
-    "COMPRESSION_SAVING_DIVISOR",
-    "ENCODING_OVERHEAD_BYTES_MAX",
-    "LENGTH_PREFIX_BYTES",
-    "PLAIN_LOG_ENCODING",
-    "RECORD_FLAG_COMPRESSED",
-    "RECORD_FLAG_ENCRYPTED",
-    "SUPPORTED_ENCODING_FLAGS_MASK",
-    "BytesLike",
-    "CompressedEntryData",
-    "EntryEncoder",
-    "LogEncodingSettings",
-    "LogEncodingStatus",
-    "LogEncryptionKey",
-    "LogEncryptionKeyring",
-    "decode_record_body",
-    "decompress_zstd_frame",
-    "read_original_length",
-]
-
 RECORD_FLAG_COMPRESSED: Final = 1
 RECORD_FLAG_ENCRYPTED: Final = 2
 SUPPORTED_ENCODING_FLAGS_MASK: Final = RECORD_FLAG_COMPRESSED | RECORD_FLAG_ENCRYPTED

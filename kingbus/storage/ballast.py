@@ -10,8 +10,6 @@ from pathlib import Path
 from kingbus.storage.errors import StorageError
 from kingbus.storage.files import FileSystem, LocalFileSystem, is_out_of_disk_space
 
-__all__ = ["DiskBallastFile", "compute_ballast_file_bytes"]
-
 BALLAST_BYTES_MAX = 64 << 20
 """The maximum size of the ballast file, which is deleted to give RocksDB space when the disk is full. The size equals
 eight RocksDB write buffers, the most that RocksDB holds in memory and merges at a time.

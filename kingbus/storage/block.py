@@ -39,16 +39,6 @@ from kingbus.storage.at_rest import (
 from kingbus.storage.record import RECORD_BODY_BYTES_MAX
 from kingbus.storage.tails import Int64Array, join_slices
 
-__all__ = [
-    "BlockEntryRange",
-    "DecodedEntryBlock",
-    "MetadataLengthFunction",
-    "decode_entry_block",
-    "encode_entry_block",
-    "get_block_payload_offset",
-    "read_block_entry_count",
-]
-
 MetadataLengthFunction = Callable[[bytes], int]
 """A function that takes a Raft log entry's data and returns the length of its leading metadata (the head). When entries
 are packed into a block, the heads are stored apart from the payloads that follow them (the tails).

@@ -32,8 +32,6 @@ from kingbus.storage.record import (
 )
 from kingbus.storage.segment import EntryRunLocation, SegmentHeader
 
-__all__ = ["CachingEntryBlockReader", "read_and_verify_entry_block", "read_unverified_block_payloads"]
-
 CACHED_BLOCKS_MAX: Final = 8
 CACHED_BLOCK_BYTES_MAX: Final = 512 << 10
 """A decoded block of Raft log entries is cached only up to this size. A larger block holds a single entry, so a reader

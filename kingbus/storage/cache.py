@@ -6,8 +6,6 @@ from collections.abc import Sequence
 
 from kingbus.raft.types import Entry, entry_size
 
-__all__ = ["EntryCache"]
-
 CACHED_ENTRY_OVERHEAD_BYTES = 300
 """The estimated memory in bytes that a cached Raft log entry takes besides its data: the Python object, its integer
 fields and a dictionary slot.

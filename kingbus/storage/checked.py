@@ -8,8 +8,6 @@ entries they wrote, verified or dropped. It is not thread-safe.
 from bisect import bisect_left, bisect_right
 from typing import Final
 
-__all__ = ["VerifiedEntryRanges"]
-
 VERIFIED_RANGES_MAX: Final = 1024
 """The maximum number of ranges of Raft log entries that are remembered as having verified checksums. A reader moves
 forward and so needs only one range. If a range is forgotten, its entries are simply verified again.

@@ -21,20 +21,6 @@ from kingbus.storage.replay import (
 )
 from kingbus.storage.segment import SYNC_MARK_FILE, Segment, parse_segment_sequence_number, read_segment_header
 
-__all__ = [
-    "ScannedLogDirectory",
-    "TornWriteRemains",
-    "check_for_torn_write",
-    "discard_torn",
-    "find_log_segment_chain",
-    "get_synced_offset_from_idle_mark",
-    "has_incomplete_first_write",
-    "log_has_raft_state",
-    "require_matching_segment_identity",
-    "rewrite_unsynced_tail",
-    "scan_last_segment",
-]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TornWriteRemains:

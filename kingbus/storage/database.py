@@ -30,8 +30,6 @@ from kingbus.storage.database_errors import is_disk_full_error, translate_open_e
 from kingbus.storage.errors import CorruptRecordError, DamagedDatabaseError, StorageError
 from kingbus.storage.rocksdb_log import reject_logs_that_hang_rocksdb
 
-__all__ = ["DAMAGE_MARKER_FILE", "Database", "DatabaseWriteBatch", "measure_directory_bytes"]
-
 _log = get_logger("storage")
 
 WRITE_BUFFER_BYTES = 8 << 20

@@ -17,8 +17,6 @@ from kingbus.storage.errors import (
     StorageError,
 )
 
-__all__ = ["is_disk_full_error", "translate_open_error", "translate_operation_error"]
-
 _DISK_FULL_MESSAGES: Final = ("no space left on device", "disk quota exceeded")
 _LOCKED_BY_THIS_PROCESS_MESSAGE: Final = "lock hold by current process"
 _LOCK_FILE_MESSAGE: Final = "while lock file"

@@ -38,8 +38,6 @@ from kingbus.storage.layout import (
 from kingbus.storage.switch import finish_atomic_file_changes
 from kingbus.texts import describe_json_error
 
-__all__ = ["DATA_DIRECTORY_FORMAT_VERSION", "DataDirectory", "NodeIdentity"]
-
 DATA_DIRECTORY_FORMAT_VERSION = 1
 _FORMAT_VERSION_PATTERN = re.compile(r"[1-9][0-9]{0,8}\n?")
 

@@ -6,19 +6,6 @@ from pathlib import Path
 
 from kingbus.errors import REPLACE_MEMBER_ADVICE, KingbusError
 
-__all__ = [
-    "CorruptRecordError",
-    "DamagedDatabaseError",
-    "DirectoryInUseError",
-    "DiskFullError",
-    "FatalStorageError",
-    "MissingEncryptionKeyError",
-    "NewerDataFormatError",
-    "NotEnoughSpaceError",
-    "StorageError",
-    "WrongNodeIdentityError",
-]
-
 
 class StorageError(KingbusError):
     """The base class of all errors in reading or writing a node's data directory, including the Raft log and the

@@ -22,18 +22,6 @@ from kingbus.storage import mounts
 from kingbus.storage.errors import DirectoryInUseError
 from kingbus.syscalls import read_from_page_cache
 
-__all__ = [
-    "FileSystem",
-    "LocalFileSystem",
-    "ReadOnlyDescriptorPool",
-    "ReplacedSegmentHandle",
-    "is_out_of_disk_space",
-    "open_descriptor",
-    "remove_tree",
-    "write_all_buffers",
-    "write_and_sync_new_file",
-]
-
 Buffer = bytes | bytearray | memoryview
 
 WRITE_SYSCALL_BYTES_MAX = 1 << 30

@@ -20,23 +20,6 @@ little-endian, as everywhere on the disk. A letter is never reused for something
 
 import struct
 
-__all__ = [
-    "APPLIED_INDEX_KEY",
-    "CHANNEL_NUMBER_MAX",
-    "FORMAT_VERSION_KEY",
-    "INSTALLING_SNAPSHOT_KEY",
-    "KEY_NUMBER_MAX",
-    "MEMBERS_KEY",
-    "batch_metadata_key",
-    "binlog_file_metadata_key",
-    "extract_key_channel",
-    "extract_key_index_or_ordinal",
-    "file_start_state_key",
-    "latest_relay_state_key",
-    "span_byte_layout_key",
-    "span_summary_key",
-]
-
 FORMAT_VERSION_KEY = b"v"
 APPLIED_INDEX_KEY = b"a"
 MEMBERS_KEY = b"m"

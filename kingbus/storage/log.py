@@ -42,8 +42,6 @@ from kingbus.storage.record import LogStart
 from kingbus.storage.segment import Segment
 from kingbus.storage.stored_entries import RaftLogReader
 
-__all__ = ["RaftLogStore", "RaftLogWriteRequest", "TornWriteRemains"]
-
 ENTRY_CACHE_BYTES = 64 << 20
 """The default size of the memory cache for the newest Raft log entries. It fits the uncommitted entries (48 MiB) and
 the entries being sent to a follower (16 MiB). With a smaller cache, a busy leader would have to read those entries back

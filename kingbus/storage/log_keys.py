@@ -11,8 +11,6 @@ from kingbus.security.secrets import ClusterKeyring, SecretError
 from kingbus.storage.at_rest import LogEncryptionKey, LogEncryptionKeyring
 from kingbus.storage.layout import CLUSTER_KEY_FILE
 
-__all__ = ["derive_log_encryption_keys", "load_log_keys_from_file"]
-
 
 def derive_log_encryption_keys(data_dir: Path, configured: ClusterKeyring | None) -> LogEncryptionKeyring:
     """Derive the keys that encrypt the Raft log from the cluster secret `configured` or, if that is None, from the key

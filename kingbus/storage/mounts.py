@@ -6,8 +6,6 @@ import os
 from pathlib import Path
 from typing import Final
 
-__all__ = ["device_overwrites_in_place", "overwrites_in_place"]
-
 _MOUNTINFO_PATH: Final = Path("/proc/self/mountinfo")
 _IN_PLACE_OVERWRITE_FILE_SYSTEMS: Final = frozenset({b"ext4", b"xfs"})
 

@@ -18,8 +18,6 @@ from kingbus.storage.files import FileSystem, write_all_buffers
 from kingbus.storage.record import RECORD_BODY_BYTES_MAX, RecordKind, encode_record_header
 from kingbus.storage.segment import SegmentHeader, SegmentOffsetIndex, encode_segment_footer
 
-__all__ = ["TARGET_BLOCK_BYTES", "PackedSegmentWriter"]
-
 TARGET_BLOCK_BYTES: Final = 256 << 10
 """When a Raft log segment is packed, its entries are grouped into blocks of about this size.
 Larger blocks hardly compress better, and reading one entry means reading its whole block.

@@ -19,8 +19,6 @@ from kingbus.storage.log import RaftLogStore
 from kingbus.storage.packed_writer import TARGET_BLOCK_BYTES, PackedSegmentWriter
 from kingbus.storage.segment import PACKING_TEMP_FILE, PREALLOCATED_SEGMENT_FILE, Segment, SegmentHeader
 
-__all__ = ["SegmentPacker"]
-
 PACK_AVERAGE_ENTRY_BYTES_MAX: Final = 4 << 10
 """A Raft log segment is rewritten in packed form only if its entries average at most this size. Packing saves about 280
 bytes per entry, which is less than a sixteenth of a larger entry, and large entries are better left as they are for

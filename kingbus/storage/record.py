@@ -25,24 +25,6 @@ from kingbus.crc import crc32
 from kingbus.pb import raft_pb2
 from kingbus.raft.types import ConfState, Entry, EntryType, HardState, Snapshot
 
-__all__ = [
-    "CRC_BYTES",
-    "ENTRY_TYPES_BY_NUMBER",
-    "RECORD_BODY_BYTES_MAX",
-    "RECORD_HEADER_BYTES",
-    "RECORD_HEADER_STRUCT",
-    "LogStart",
-    "RecordKind",
-    "SyncMarkRecord",
-    "conf_state_from_pb",
-    "conf_state_to_pb",
-    "encode_control_record",
-    "encode_record_header",
-    "encode_records_around_entry",
-    "snapshot_from_pb",
-    "snapshot_to_pb",
-]
-
 RECORD_HEADER_STRUCT = struct.Struct("<IIIIBBHQQ")
 RECORD_HEADER_BYTES = RECORD_HEADER_STRUCT.size
 CRC_BYTES = 4

@@ -61,8 +61,6 @@ from kingbus.storage.segment import (
     try_fix_one_byte_in_header,
 )
 
-__all__ = ["ClosedSegmentRepairer", "RepairResult", "UnrepairableRecordError", "repair_stopped_node_log"]
-
 PADDING_RECORD_BYTES_MAX = 32 << 20
 ENTRIES_PER_FETCH = 256
 COMMIT_INDEX_GUESSES_MAX = 1 << 12

@@ -44,14 +44,6 @@ from kingbus.storage.record import (
 )
 from kingbus.storage.segment import EntryRunLocation, SegmentHeader, SegmentOffsetIndex
 
-__all__ = [
-    "SegmentScanner",
-    "SegmentTail",
-    "SizeLimitedEntryCollector",
-    "examine_tail_after_valid_records",
-    "read_idle_sync_mark",
-]
-
 SCAN_READ_BYTES = 1 << 20
 """The size in bytes of each read while a Raft log segment file is scanned: large enough to be fast, and small compared
 with a node's memory.

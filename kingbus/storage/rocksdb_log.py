@@ -14,8 +14,6 @@ from typing import Final
 
 from kingbus.storage.errors import CorruptRecordError
 
-__all__ = ["reject_logs_that_hang_rocksdb"]
-
 _ROCKSDB_LOG_BLOCK_BYTES: Final = 32 << 10
 _RECORD_HEADER_STRUCT = struct.Struct("<IHB")
 _RECYCLED_RECORD_TYPES: Final = frozenset({5, 6, 7, 8, 11})

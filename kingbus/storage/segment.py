@@ -28,28 +28,6 @@ from kingbus.storage.errors import CorruptRecordError, NewerDataFormatError
 from kingbus.storage.files import FileSystem, ReplacedSegmentHandle
 from kingbus.storage.record import RECORD_HEADER_BYTES, RECORD_HEADER_STRUCT, RecordKind, encode_control_record
 
-__all__ = [
-    "ENCODED_SEGMENT_FORMAT_VERSION",
-    "PACKED_SEGMENT_FORMAT_VERSION",
-    "PACKING_TEMP_FILE",
-    "PLAIN_SEGMENT_FORMAT_VERSION",
-    "PREALLOCATED_SEGMENT_FILE",
-    "REPAIR_TEMP_FILE",
-    "SEGMENT_HEADER_BYTES",
-    "SYNC_MARK_FILE",
-    "EntryRunLocation",
-    "Segment",
-    "SegmentHeader",
-    "SegmentOffsetIndex",
-    "encode_segment_footer",
-    "format_segment_file_name",
-    "is_segment_complete",
-    "parse_segment_sequence_number",
-    "read_segment_footer",
-    "read_segment_header",
-    "try_fix_one_byte_in_header",
-]
-
 PLAIN_SEGMENT_FORMAT_VERSION = 1
 ENCODED_SEGMENT_FORMAT_VERSION = 2
 """The format version of Raft log segment files that may contain compressed or encrypted entries.

@@ -31,19 +31,6 @@ from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.storage.record import snapshot_from_pb, snapshot_to_pb
 from kingbus.storage.state_store import StateStore
 
-__all__ = [
-    "SNAPSHOT_FORMAT_VERSION",
-    "UnreadableSnapshotError",
-    "can_rebuild_database",
-    "decode_log_start_snapshot",
-    "decode_snapshot_payload",
-    "encode_snapshot_payload",
-    "read_log_start_file_bytes",
-    "resume_snapshot_install",
-    "seed_empty_database_from_snapshot",
-    "write_log_start_snapshot_file",
-]
-
 SNAPSHOT_FORMAT_VERSION = 1
 _CRC_BYTES = 4
 

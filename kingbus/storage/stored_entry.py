@@ -23,8 +23,6 @@ from kingbus.storage.record import (
     RecordKind,
 )
 
-__all__ = ["EntryFileLocation"]
-
 SEARCHED_RECORDS_MAX: Final = 1024
 """The maximum number of record headers that are read to find one Raft log entry, starting from the nearest indexed
 offset. Indexed offsets are at most 128 entries apart, and each entry may come with two other records.

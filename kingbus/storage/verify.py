@@ -17,8 +17,6 @@ from kingbus.storage.layout import LOCK_FILE
 from kingbus.storage.replay import SegmentScanner
 from kingbus.storage.segment import Segment, is_segment_complete, parse_segment_sequence_number, read_segment_footer
 
-__all__ = ["VerifyProgress", "verify_raft_log_records"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerifyProgress:

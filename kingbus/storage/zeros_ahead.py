@@ -14,8 +14,6 @@ from typing import Final
 
 from kingbus.storage.files import FileSystem, is_out_of_disk_space, write_all_buffers
 
-__all__ = ["SegmentZeroFiller"]
-
 ZERO_FILL_BYTES_MAX: Final = 512 << 10
 """To make syncs faster, the Raft log's file is filled with zeros ahead of its end, up to the next multiple of this
 size. A larger step would save few more commits of the file system's journal, and would further slow the one sync that

@@ -16,7 +16,8 @@ import trio
 from kingbus.membership.cluster import Cluster
 from kingbus.node.errors import NodeError
 from kingbus.node.machine import CommittedEntryBatch, DurableRaftLog, SnapshotStateMachine, StateMachine
-from kingbus.node.raft_driver import NodeSettings, RaftDriver, Removed
+from kingbus.node.raft_driver import RaftDriver
+from kingbus.node.status import NodeSettings, Removed
 from kingbus.pb import record_pb2
 from kingbus.raft.storage import MemoryStorage
 from kingbus.raft.types import ConfState, Entry, HardState

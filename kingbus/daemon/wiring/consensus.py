@@ -19,7 +19,8 @@ from kingbus.daemon.tls.peer_policy import PeerTlsPolicy
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector, certificate_identity, configured_peer_certificate_files
 from kingbus.node.discovery import register_discovery_rpc_handlers
 from kingbus.node.machine import FastPathComponents
-from kingbus.node.raft_driver import NodeSettings, RaftDriver
+from kingbus.node.raft_driver import RaftDriver
+from kingbus.node.status import NodeSettings
 from kingbus.relay.snapshots import RelaySnapshots
 from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX, COMMAND_FORMAT_VERSION_MIN
 from kingbus.storage.snapshot_files import write_log_start_snapshot_file

@@ -4,7 +4,7 @@ import random
 from dataclasses import dataclass, replace
 from typing import Any
 
-from kingbus.node.raft_driver import NodeSettings
+from kingbus.node.status import NodeSettings
 from tests.simulation.drawn import DrawnOptions, Faults, draw_faults
 
 FAULTS: Faults = {

@@ -8,7 +8,8 @@ from trio.testing import wait_all_tasks_blocked
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
 from kingbus.node.machine import FastPathComponents
-from kingbus.node.raft_driver import NodeSettings, RaftDriver
+from kingbus.node.raft_driver import RaftDriver
+from kingbus.node.status import NodeSettings
 from kingbus.raft.types import HardState, Message, MessageType
 from tests.support.memory_node import Disk, MemoryLog, MemoryMachine
 

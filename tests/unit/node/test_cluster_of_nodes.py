@@ -26,7 +26,7 @@ from kingbus.node.errors import (
 )
 from kingbus.node.fitness import VoterHealth
 from kingbus.node.peers import PEER_LAG_BYTES_MAX
-from kingbus.node.raft_driver import NodeSettings, Removed
+from kingbus.node.status import NodeSettings, Removed
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.raft.types import HardState
 from kingbus.transport.peer import SilentEvents

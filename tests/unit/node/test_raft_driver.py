@@ -9,7 +9,7 @@ from kingbus.membership.member import Member
 from kingbus.node.changes import to_conf_change
 from kingbus.node.core import initial_hard_state
 from kingbus.node.errors import EntryTooLargeError, NoLeaderError, NotLeaderError, RestartError, StaleDataDirectoryError
-from kingbus.node.raft_driver import Removed
+from kingbus.node.status import Removed
 from kingbus.raft.types import ConfState, Entry, EntryType, HardState, Message, MessageType, Snapshot
 from kingbus.transport.codec import ENTRY_BYTES_MAX
 from tests.support.memory_node import Disk, MemoryLog

@@ -10,8 +10,9 @@ from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.membership.member import Member
 from kingbus.node.changes import to_conf_change
 from kingbus.node.core import to_raft_conf_state
-from kingbus.node.raft_driver import NodeSettings, RaftDriver
+from kingbus.node.raft_driver import RaftDriver
 from kingbus.node.sent_snapshots import SNAPSHOT_SECONDS_MAX
+from kingbus.node.status import NodeSettings
 from kingbus.raft.errors import SnapshotTemporarilyUnavailableError
 from kingbus.raft.storage import MemoryStorage
 from kingbus.raft.types import APPLY_THREAD, ConfState, Entry, HardState, Message, MessageType, Snapshot
