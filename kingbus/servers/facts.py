@@ -137,20 +137,16 @@ class DatabaseServerFacts:
             is_managed=self.is_managed,
         )
 
-    def missing_gtids(self, gtids: GtidSet) -> GtidSet:
-        """Return the part of `gtids` that the server has not executed.
+    def missing_gtids(self, gtids: GtidSet, *, had: GtidSet | None = None) -> GtidSet:
+        """Return the part of `gtids` that the server has not executed, or that is not in `had` if that is given.
 
         On MariaDB only the last GTID of each domain is compared.
         """
+        had = self.executed if had is None else had
         if not self.dialect.is_mariadb:
-            return gtids.subtract(self.executed)
-        return GtidSet.parse(
-            str(
-                MariadbGtidPosition.from_gtid_set(gtids).domains_ahead_of(
-                    MariadbGtidPosition.from_gtid_set(self.executed)
-                )
-            )
-        )
+            return gtids.subtract(had)
+        wanted, reached = map(MariadbGtidPosition.from_gtid_set, (gtids, had))
+        return GtidSet.parse(str(wanted.domains_ahead_of(reached)))
 
     def to_json(self) -> dict[str, Any]:
         return dict(json_form.to_json_value(self))

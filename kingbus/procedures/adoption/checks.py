@@ -15,7 +15,7 @@ from kingbus.procedures.adoption import logged_load
 from kingbus.procedures.adoption.survey import AttachInspection
 from kingbus.procedures.rejoin.errors import RewindCannotRestoreDataError
 from kingbus.procedures.shared.channels import ChannelOrigin, ClassifiedReplicationChannel
-from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_gtids_for_server_flavor
+from kingbus.procedures.shared.sets import abbreviate_gtid_set
 from kingbus.procedures.shared.upstreams import list_channels_from_source
 from kingbus.state.choice import select_gtids_written_by
 from kingbus.statements.statement import QualifiedTableName
@@ -240,8 +240,8 @@ def _require_relay_up_to_date(survey: AttachInspection, channel: ClassifiedRepli
             hint="kingbus source status",
         )
     had = _applied_gtids(survey).union(channel.received_gtids) if channel else _applied_gtids(survey)
-    if ahead := subtract_gtids_for_server_flavor(
-        survey.server_state, had.intersect(survey.source_history.source_gtids), relay.executed
+    if ahead := survey.server_state.missing_gtids(
+        had.intersect(survey.source_history.source_gtids), had=relay.executed
     ):
         raise TemporaryObstacleError(
             f"the relay has not yet received these transactions of the source, which {address} "
@@ -329,15 +329,13 @@ def _require_relay_has_needed_gtids(survey: AttachInspection, channel: Classifie
         # The replica's GTID position is unknown until it has applied its relay log. This check runs again at that
         # point.
         return
-    if lost := subtract_gtids_for_server_flavor(
-        facts, select_gtids_written_by(facts.uuid, survey.relay_state.executed), applied
-    ):
+    if lost := facts.missing_gtids(select_gtids_written_by(facts.uuid, survey.relay_state.executed), had=applied):
         # The server has lost transactions that it once wrote as the source, so it needs a new copy of the data.
         # Replication cannot bring them back, because a replica skips events that carry its own server id.
         raise RewindCannotRestoreDataError(
             f"the server has lost transactions that it wrote while it was the source: {abbreviate_gtid_set(lost)}"
         )
-    missing = subtract_gtids_for_server_flavor(facts, survey.relay_purged_gtids, applied)
+    missing = facts.missing_gtids(survey.relay_purged_gtids, had=applied)
     if channel is None:
         if missing:
             raise RewindCannotRestoreDataError(

@@ -21,7 +21,6 @@ from kingbus.procedures.shared.channels import (
 )
 from kingbus.procedures.shared.observations import RelayState
 from kingbus.procedures.shared.relay import PromotionRelayClient
-from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
 from kingbus.procedures.shared.upstreams import (
     LOGIN_TIMEOUT_SECONDS,
     build_source_lineage,
@@ -156,7 +155,7 @@ class AttachInspector:
         relay's latest state.
         """
         deadline = time.monotonic() + RELAY_CATCH_UP_SECONDS_MAX
-        while subtract_gtids_for_server_flavor(facts, gtids, relay.executed) and time.monotonic() < deadline:
+        while facts.missing_gtids(gtids, had=relay.executed) and time.monotonic() < deadline:
             if relay.status != "running":
                 break
             time.sleep(_POLL_SECONDS)

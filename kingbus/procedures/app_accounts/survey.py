@@ -10,7 +10,6 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.procedures.app_accounts.comparison import Gap, find_gaps, summarize
 from kingbus.procedures.app_accounts.grant_tables import read_server_accounts
-from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
 from kingbus.procedures.verify.catalog import Catalog
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import DatabaseServerFacts
@@ -86,7 +85,7 @@ def _has_applied(
     if facts.dialect.is_mariadb and facts.links:
         # The replica's own writes may have higher sequence numbers than the primary's.
         applied = GtidSet.parse(replica.rows("SELECT @@GLOBAL.gtid_slave_pos")[0][0])
-    lacked = subtract_gtids_for_server_flavor(facts, source.executed, applied)
+    lacked = facts.missing_gtids(source.executed, had=applied)
     return not (lacked or any(link.has_backlog for link in by_file))
 
 

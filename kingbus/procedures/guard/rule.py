@@ -14,7 +14,6 @@ from typing import Final
 from kingbus.api_types import GuardViewData
 from kingbus.procedures.channel.attachment import KEPT_NET_TIMEOUT_SECONDS_MAX
 from kingbus.procedures.shared import read_only, relay_users
-from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import iter_unsafe_semi_sync_settings
@@ -331,7 +330,7 @@ def _were_gtids_reset(before: DatabaseServerFacts, facts: DatabaseServerFacts) -
         return False
     # Some GTIDs have disappeared since the last poll. Count that as a reset only if GTIDs from other servers are gone
     # too, because undoing a former source's unreplicated transactions removes only its own GTIDs.
-    if subtract_gtids_for_server_flavor(facts, before.executed, facts.executed):
+    if facts.missing_gtids(before.executed):
         had, has = (count_gtids_of_other_servers(each.uuid, each.executed) for each in (before, facts))
         return has < had or not facts.executed
     # Also detect a reset that happened between two polls. Loading a dump clears the GTIDs and then sets gtid_purged at

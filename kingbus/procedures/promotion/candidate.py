@@ -10,7 +10,6 @@ from kingbus.procedures.promotion.observations import (
     PromotionStepKind,
     list_relay_or_source_channels,
 )
-from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.read_facts import look, read_executed_and_purged_gtids
 from kingbus.servers.server import AdminServerConnection
@@ -56,21 +55,17 @@ class CandidateReader:
         With `waits`, a running replica gets a moment to apply them. That costs less than having the leader examine a
         replica that lags.
         """
-        if (
-            predicted is not None
-            and time.monotonic() < self._valid_until
-            and not subtract_gtids_for_server_flavor(predicted, wanted, predicted.executed)
-        ):
+        if predicted is not None and time.monotonic() < self._valid_until and not predicted.missing_gtids(wanted):
             return predicted
         self._valid_until = time.monotonic() + _FACTS_VALID_SECONDS
         facts = look(self._server)
-        lags = subtract_gtids_for_server_flavor(facts, wanted, facts.executed)
+        lags = facts.missing_gtids(wanted)
         if not (waits and lags and any(link.applies for link in facts.links)):
             return facts
         deadline = time.monotonic() + _CATCH_UP_SECONDS_MAX
         while time.monotonic() < deadline:
             executed, _ = read_executed_and_purged_gtids(self._server, facts.dialect)
-            if not subtract_gtids_for_server_flavor(facts, wanted, executed):
+            if not facts.missing_gtids(wanted, had=executed):
                 break
             time.sleep(_CATCH_UP_POLL_SECONDS)
         return look(self._server)

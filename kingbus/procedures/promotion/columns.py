@@ -8,7 +8,6 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from kingbus.procedures.promotion.observations import PromotionObservations
-from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
 from kingbus.procedures.verify.definitions import Column
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.statements.redefinitions import ALL_COLUMNS
@@ -55,4 +54,4 @@ def has_caught_up(observed: PromotionObservations, old: DatabaseServerFacts) -> 
     wanted = old.executed.subtract(relay.accepted_lost_gtids)
     if observed.accepts_data_loss and relay.status != "running":
         wanted = relay.required_gtids
-    return not subtract_gtids_for_server_flavor(new, wanted, new.executed)
+    return not new.missing_gtids(wanted)

@@ -6,7 +6,7 @@ from kingbus.procedures.promotion.observations import (
     list_unrelated_channels,
 )
 from kingbus.procedures.shared.observations import OldSourceReachability, OldSourceState
-from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_gtids_for_server_flavor
+from kingbus.procedures.shared.sets import abbreviate_gtid_set
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.server import OperatorAccount
 from kingbus.source.choice.fitness import named
@@ -66,7 +66,7 @@ def _operator_notes_on_old_source(
         return notes
     notes = []
     had = observed.relay.executed.union(observed.new.executed)
-    if not state.links and (left := subtract_gtids_for_server_flavor(state, state.executed, had)):
+    if not state.links and (left := state.missing_gtids(state.executed, had=had)):
         notes.append(f"{old.address} has transactions that the relay lacks: {abbreviate_gtid_set(left)}")
     if state.binlog_filters:
         filters = named(state.binlog_filters)

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from kingbus.procedures.shared.observations import OldSourceState, RelayState, is_temporary_kingbus_channel
-from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.privileges import SET_VARIABLES_PRIVILEGE
 from kingbus.servers.replica_status import ReplicaStatus
@@ -113,7 +112,7 @@ def has_old_source_lost_its_data(relay: RelayState, old: DatabaseServerFacts) ->
         # commits have not finished.
         return False
     is_new = bool(old.loading) or not old.executed.subtract(old.purged)
-    return is_new and not old.links and bool(subtract_gtids_for_server_flavor(old, relay.required_gtids, old.executed))
+    return is_new and not old.links and bool(old.missing_gtids(relay.required_gtids))
 
 
 def are_old_source_only_commits_unacked(observed: PromotionObservations) -> bool:

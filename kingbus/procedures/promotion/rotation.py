@@ -7,7 +7,6 @@ from contextlib import suppress
 from typing import Final
 
 from kingbus.procedures.promotion.observations import PromotionObservations
-from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
 from kingbus.servers.errors import ServerRefusedError
 from kingbus.servers.reader import ServerQueries
 
@@ -18,7 +17,7 @@ SMALL_FILE_BYTES_MAX: Final = 8 << 20
 def rotate_large_binlog(candidate: ServerQueries, observed: PromotionObservations) -> None:
     """Close the candidate's binlog file if it is large. A refusal only costs time."""
     new = observed.new
-    if subtract_gtids_for_server_flavor(new, new.executed, observed.relay.executed):
+    if new.missing_gtids(new.executed, had=observed.relay.executed):
         # The relay still needs this file or older ones, which a rotation may let expire.
         return
     with suppress(ServerRefusedError):

@@ -70,7 +70,6 @@ from kingbus.procedures.shared.read_only import has_started_read_only
 from kingbus.procedures.shared.record import PromotionRecordStore
 from kingbus.procedures.shared.relay import PromotionRelayClient
 from kingbus.procedures.shared.reserved_grant import grant_reserved_connection
-from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
 from kingbus.procedures.shared.sightings import ServerObservationReporter, build_server_observation
 from kingbus.servers.errors import ServerConnectionLostError, ServerError, ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
@@ -574,7 +573,7 @@ class Promotion:
             self._findings is not None and old.reach is OldSourceReachability.LOST and not relay.is_changed
         )
         is_amiss = relay.status == "error" if relay.is_changed else self._was_refused
-        lags = subtract_gtids_for_server_flavor(new, relay.required_gtids, new.executed)
+        lags = new.missing_gtids(relay.required_gtids)
         if not is_judged or is_amiss or is_planned or lags:
             ask = partial(
                 self._relay.fetch_candidate_verdict,

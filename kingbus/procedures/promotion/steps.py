@@ -31,7 +31,7 @@ from kingbus.procedures.shared.observations import (
     PromotionError,
     is_temporary_kingbus_channel,
 )
-from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_gtids_for_server_flavor
+from kingbus.procedures.shared.sets import abbreviate_gtid_set
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.servers.semi_sync import would_block_commits_for_seconds
@@ -190,11 +190,7 @@ def _drain_other_primaries_step(observed: PromotionObservations) -> PromotionSte
         if old.state is None:
             continue
         stopping = _stop_writes_step(observed, old)
-        left = (
-            GtidSet()
-            if observed.accepts_data_loss
-            else subtract_gtids_for_server_flavor(old.state, old.state.executed, had)
-        )
+        left = GtidSet() if observed.accepts_data_loss else old.state.missing_gtids(old.state.executed, had=had)
         if not left:
             if stopping is not None:
                 return stopping
@@ -274,7 +270,7 @@ def _gtids_only_at_old_source(observed: PromotionObservations) -> GtidSet:
         # The old source has lost transactions and then reused their GTIDs for new ones. The relay cannot replicate from
         # it any more, so there is nothing to wait for.
         return GtidSet()
-    return subtract_gtids_for_server_flavor(old, old.executed, observed.relay.executed.union(observed.new.executed))
+    return old.missing_gtids(old.executed, had=observed.relay.executed.union(observed.new.executed))
 
 
 def _wait_for_old_source_step(observed: PromotionObservations) -> PromotionStep | None:
@@ -313,7 +309,7 @@ def _fetch_last_transactions_step(observed: PromotionObservations) -> PromotionS
 def _has_unapplied_relay_log(observed: PromotionObservations, link: ReplicaStatus) -> bool:
     if link.received is None:
         return link.has_backlog
-    return bool(subtract_gtids_for_server_flavor(observed.new, link.received, observed.new.executed))
+    return bool(observed.new.missing_gtids(link.received))
 
 
 def _has_backlog_that_relay_lacks(observed: PromotionObservations, link: ReplicaStatus) -> bool:
@@ -322,11 +318,7 @@ def _has_backlog_that_relay_lacks(observed: PromotionObservations, link: Replica
     """
     if link.received is None:
         return link.has_backlog
-    return bool(
-        subtract_gtids_for_server_flavor(
-            observed.new, link.received, observed.relay.executed.union(observed.new.executed)
-        )
-    )
+    return bool(observed.new.missing_gtids(link.received, had=observed.relay.executed.union(observed.new.executed)))
 
 
 def _apply_relay_log_step(observed: PromotionObservations) -> PromotionStep | None:
@@ -391,7 +383,7 @@ def _candidate_catch_up_step(observed: PromotionObservations) -> PromotionStep |
 
 def _attach_to_relay_step(observed: PromotionObservations) -> PromotionStep:
     new = observed.new
-    has_all = not subtract_gtids_for_server_flavor(new, observed.relay.executed, new.executed)
+    has_all = not new.missing_gtids(observed.relay.executed)
     if new.dialect.is_mariadb and has_all and observed.is_candidate_stalled:
         raise PromotionError(
             f"{new.address} has applied all transactions that the relay has, but its binary log "

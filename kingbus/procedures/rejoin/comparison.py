@@ -19,7 +19,7 @@ from kingbus.procedures.rejoin.sets import (
 )
 from kingbus.procedures.shared.next_source import FailoverRequest
 from kingbus.procedures.shared.relay import get_source_address
-from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_gtids_for_server_flavor
+from kingbus.procedures.shared.sets import abbreviate_gtid_set
 from kingbus.procedures.shared.upstreams import executed_at
 from kingbus.servers.errors import ServerError
 from kingbus.servers.facts import DatabaseServerFacts
@@ -82,9 +82,7 @@ class GtidHistoryComparer:
             raise RewindCannotRestoreDataError("the server has no transaction in common with the source")
         # Refuse the server if it has lost transactions that it wrote itself as the source. A replica skips events with
         # its own server_id, so only a fresh copy of the data can bring them back.
-        if lost := subtract_gtids_for_server_flavor(
-            state, select_gtids_written_by(state.uuid, relayed), split.shared_gtids
-        ):
+        if lost := state.missing_gtids(select_gtids_written_by(state.uuid, relayed), had=split.shared_gtids):
             raise RewindCannotRestoreDataError(
                 f"the server has lost transactions that it wrote while it was the source: {abbreviate_gtid_set(lost)}"
             )

@@ -174,7 +174,7 @@ class DonorChooser:
             if status["executed_gtid_set"] != last:
                 last = status["executed_gtid_set"]
                 loop.grant(_RELAY_STALL_SECONDS_MAX)
-            if replace(source, executed=GtidSet.parse(last)).missing_gtids(logged):
+            if source.missing_gtids(logged, had=GtidSet.parse(last)):
                 return f"the relay lacks transactions of {source.address}"
             return None
 

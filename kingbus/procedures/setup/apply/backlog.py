@@ -13,7 +13,6 @@ from kingbus.procedures.setup.folder.site import SITE_FILE
 from kingbus.procedures.setup.prepare.reserve import RESERVE_MIN
 from kingbus.procedures.setup.prepare.start import require_start
 from kingbus.procedures.setup.prepare.survey import Server
-from kingbus.procedures.shared.sets import subtract_gtids_for_server_flavor
 from kingbus.procedures.shared.upstreams import executed_at
 from kingbus.servers import log_heads
 from kingbus.servers.recent_start import PrimaryLog
@@ -74,7 +73,7 @@ def _await_present_end(context: Context) -> None:
             last = now
             loop.grant(WAIT_SECONDS_MAX)
         left = count_bytes_after(files, name, position)
-        has_all = executed is not None and not subtract_gtids_for_server_flavor(facts, executed, GtidSet.parse(gtids))
+        has_all = executed is not None and not facts.missing_gtids(executed, had=GtidSet.parse(gtids))
         is_in_newest = bool(name) and name not in list(files)[:-1]
         if has_all or (is_in_newest and (status["seconds_behind_source"] == 0 or (executed is None and not left))):
             return None

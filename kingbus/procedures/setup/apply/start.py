@@ -8,7 +8,7 @@ from itertools import islice
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.inputs.units import format_size
-from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_gtids_for_server_flavor
+from kingbus.procedures.shared.sets import abbreviate_gtid_set
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.log_heads import Head
 from kingbus.servers.recent_start import CATCH_UP_TEXT, FILES_MAX, RESERVE_SHARE, PrimaryLog, format_start, reach_back
@@ -43,7 +43,7 @@ def _include_replicas(value: str, facts: DatabaseServerFacts, behind: Sequence[G
     if value == "earliest" or not behind or not facts.executed:
         return value
     start = facts.executed if value == "now" else GtidSet.parse(value)
-    if not any(subtract_gtids_for_server_flavor(facts, start, each) for each in behind):
+    if not any(facts.missing_gtids(start, had=each) for each in behind):
         return format_start(start, facts)
     if not facts.dialect.is_mariadb:
         return str(reduce(GtidSet.intersect, behind, start).union(facts.purged)) or "earliest"
@@ -70,7 +70,7 @@ def _locate(value: str, log: PrimaryLog, seen: Sequence[Head]) -> tuple[str, int
     place = f"after {abbreviate_gtid_set(start)}"
     for heads in (seen, islice(log.heads, FILES_MAX)):
         for head in heads:
-            if not subtract_gtids_for_server_flavor(log.facts, head.previous, start):
+            if not log.facts.missing_gtids(head.previous, had=start):
                 return f"in {head.name}, {place}", count_bytes_after(log.files, head.name, 0)
     return place, None
 

@@ -4,7 +4,7 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.pb.command_pb2 import SourceConfig
 from kingbus.procedures.setup.folder.site import SetupError
 from kingbus.procedures.setup.prepare.survey import Server
-from kingbus.procedures.shared.sets import abbreviate_gtid_set, subtract_gtids_for_server_flavor
+from kingbus.procedures.shared.sets import abbreviate_gtid_set
 from kingbus.servers.server_info import FILE_POSITION_MODE
 from kingbus.servers.session_plan import describe_invalid_start
 
@@ -26,8 +26,8 @@ def _find_obstacle(wanted: str, primary: Server, mode: str) -> str:
         is_absent = primary.binlog_files and wanted not in primary.binlog_files
         return f"start-from: {primary.address} has no file {wanted}" if is_absent else ""
     start, purged = GtidSet.parse(wanted), primary.purged if facts.dialect.is_mariadb else facts.purged
-    if lost := subtract_gtids_for_server_flavor(facts, purged, start):
+    if lost := facts.missing_gtids(purged, had=start):
         return f"start-from: {primary.address} has purged {abbreviate_gtid_set(lost)}, which the relay would need"
-    if unknown := subtract_gtids_for_server_flavor(facts, start, primary.gtids):
+    if unknown := facts.missing_gtids(start, had=primary.gtids):
         return f"start-from: {primary.address} has not executed {abbreviate_gtid_set(unknown)}"
     return ""
