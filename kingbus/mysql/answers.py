@@ -10,9 +10,9 @@ from kingbus.mysql.errors import PacketTooLargeError
 from kingbus.mysql.messages import decode_err_packet, decode_utf8_lossy
 from kingbus.mysql.packet import PACKET_HEADER_BYTES, PacketReader
 from kingbus.mysql.raw_result import RawResult
-from kingbus.mysql.result_charsets import CHARSET_BY_NAME, COLUMN_CATALOG_NAME, UTF8, WIDE_CHARSETS, Charset
-from kingbus.mysql.resultset import Column, ResultSet
-from kingbus.mysql.wire import PayloadFieldReader, PayloadWriter
+from kingbus.mysql.result_charsets import CHARSET_BY_NAME, UTF8, WIDE_CHARSETS, Charset
+from kingbus.mysql.resultset import Column, ResultSet, encode_column_name_fields
+from kingbus.mysql.wire import PayloadFieldReader
 
 BUFFERED_RESPONSE_BYTES_MAX: Final = 8 << 20
 """The size limit for one response that kingbus buffers from a MySQL server. It is twice the size of a SHOW VARIABLES
@@ -128,7 +128,7 @@ class EndOfResponseMarkerQuery:
 
     def __init__(self, name: str) -> None:
         self.command = encode_query_command(f"SELECT CONVERT(@@character_set_client USING utf8mb4) AS `{name}` LIMIT 1")
-        self._forms = {_encode_column_name_fields(name, charset) for charset in (UTF8, *WIDE_CHARSETS)}
+        self._forms = {encode_column_name_fields(name, charset) for charset in (UTF8, *WIDE_CHARSETS)}
         self._held = b""
         self.answer = b""
         """The first bytes of the server's response to the sentinel query itself. Empty until that response has been
@@ -157,13 +157,3 @@ class EndOfResponseMarkerQuery:
         if found >= 0:
             self.answer = self._held
         return data[:end]
-
-
-def _encode_column_name_fields(label: str, charset: Charset) -> bytes:
-    """Encode the first five fields (catalog, schema, table, original table and name) of a MySQL column definition, for
-    a computed column named `label`.
-    """
-    writer = PayloadWriter()
-    for name in (COLUMN_CATALOG_NAME, "", "", "", label):
-        writer.append_lenenc_bytes(charset.encode(name))
-    return writer.build_payload()

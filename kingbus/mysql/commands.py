@@ -5,6 +5,7 @@ The formats follow the MySQL manual's "Command Phase" pages. GTID sets are left 
 binlog dump command is cut at the first NUL, because some clients pad it.
 """
 
+import struct
 from dataclasses import dataclass, field
 
 from kingbus.mysql.constants import (
@@ -16,7 +17,7 @@ from kingbus.mysql.constants import (
 from kingbus.mysql.errors import MalformedPacketError, TooManyGtidUuidsError
 from kingbus.mysql.messages import decode_utf8_lossy
 from kingbus.mysql.result_charsets import Charset
-from kingbus.mysql.wire import PayloadFieldReader, PayloadWriter
+from kingbus.mysql.wire import PayloadFieldReader, encode_length_prefixed_bytes
 
 QUERY_ATTRIBUTES_MAX = 256
 """The most query attributes that a client may send with one COM_QUERY; real clients send none or a few. The count is
@@ -309,31 +310,15 @@ def _count_uuids_in_gtid_set(gtid_set: bytes) -> int:
 
 def encode_register_replica(command: RegisterReplicaCommand, *, user: bytes = b"") -> bytes:
     """Encode COM_REGISTER_SLAVE with an empty password. Replicas leave the user empty too."""
-    return (
-        PayloadWriter()
-        .append_uint(1, Command.REGISTER_SLAVE)
-        .append_uint(4, command.server_id)
-        .append_length_prefixed_bytes(command.host.encode())
-        .append_length_prefixed_bytes(user)
-        .append_length_prefixed_bytes(b"")
-        .append_uint(2, command.port)
-        .append_uint(4, 0)
-        .append_uint(4, command.source_id)
-        .build_payload()
-    )
+    head = struct.pack("<BI", Command.REGISTER_SLAVE, command.server_id)
+    login = b"".join(map(encode_length_prefixed_bytes, (command.host.encode(), user, b"")))
+    return head + login + struct.pack("<H4xI", command.port, command.source_id)
 
 
 def encode_binlog_dump_command(command: BinlogDumpCommand) -> bytes:
     """Encode COM_BINLOG_DUMP. The position must fit into four bytes."""
-    return (
-        PayloadWriter()
-        .append_uint(1, Command.BINLOG_DUMP)
-        .append_uint(4, command.position)
-        .append_uint(2, command.flags)
-        .append_uint(4, command.server_id)
-        .append_raw_bytes(command.file.encode())
-        .build_payload()
-    )
+    head = struct.pack("<BIHI", Command.BINLOG_DUMP, command.position, command.flags, command.server_id)
+    return head + command.file.encode()
 
 
 def encode_binlog_dump_gtid_command(command: BinlogDumpGtidCommand) -> bytes:
@@ -341,15 +326,5 @@ def encode_binlog_dump_gtid_command(command: BinlogDumpGtidCommand) -> bytes:
     command's GTID set.
     """
     name = command.file.encode()
-    return (
-        PayloadWriter()
-        .append_uint(1, Command.BINLOG_DUMP_GTID)
-        .append_uint(2, command.flags)
-        .append_uint(4, command.server_id)
-        .append_uint(4, len(name))
-        .append_raw_bytes(name)
-        .append_uint(8, command.position)
-        .append_uint(4, len(command.gtid_set))
-        .append_raw_bytes(command.gtid_set)
-        .build_payload()
-    )
+    head = struct.pack("<BHII", Command.BINLOG_DUMP_GTID, command.flags, command.server_id, len(name))
+    return head + name + struct.pack("<QI", command.position, len(command.gtid_set)) + command.gtid_set

@@ -5,6 +5,7 @@ differ, they take precedence: a handshake response is parsed according to the cl
 last fields may be missing.
 """
 
+import struct
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
@@ -19,10 +20,16 @@ from kingbus.mysql.constants import (
 )
 from kingbus.mysql.errors import BadHandshakeError, MalformedPacketError, MySQLError
 from kingbus.mysql.result_charsets import UTF8, WIDE_CHARSETS, Charset, charset_of_collation
-from kingbus.mysql.wire import PayloadFieldReader, PayloadWriter
+from kingbus.mysql.wire import (
+    PayloadFieldReader,
+    encode_lenenc_bytes,
+    encode_length_prefixed_bytes,
+    encode_nul_terminated_bytes,
+)
 
 _SALT_FIRST_PART_BYTES = 8
-_SSL_REQUEST_PAYLOAD_BYTES = 32
+_LOGIN_HEAD = struct.Struct("<IIB23x")
+"""All of an SSLRequest, and the start of a handshake response: capabilities, maximum packet size and character set."""
 
 
 def decode_utf8_lossy(value: bytes) -> str:
@@ -45,22 +52,15 @@ class InitialHandshakePacket:
     def encode(self) -> bytes:
         """Encode the greeting as a packet's payload."""
         assert len(self.salt) == SALT_SIZE
-        assert b"\0" not in self.salt, "the salt travels NUL-terminated"
+        high, low = divmod(self.capabilities, 1 << 16)
         return (
-            PayloadWriter()
-            .append_uint(1, PROTOCOL_VERSION)
-            .append_nul_terminated_bytes(self.server_version.encode())
-            .append_uint(4, self.thread_id & 0xFFFFFFFF)
-            .append_nul_terminated_bytes(self.salt[:_SALT_FIRST_PART_BYTES])
-            .append_uint(2, self.capabilities & 0xFFFF)
-            .append_uint(1, self.charset)
-            .append_uint(2, self.status)
-            .append_uint(2, self.capabilities >> 16)
-            .append_uint(1, SALT_SIZE + 1)
-            .append_raw_bytes(bytes(10))
-            .append_nul_terminated_bytes(self.salt[_SALT_FIRST_PART_BYTES:])
-            .append_nul_terminated_bytes(self.auth_plugin.encode())
-            .build_payload()
+            bytes((PROTOCOL_VERSION,))
+            + encode_nul_terminated_bytes(self.server_version.encode())
+            + struct.pack("<I", self.thread_id & 0xFFFFFFFF)
+            + encode_nul_terminated_bytes(self.salt[:_SALT_FIRST_PART_BYTES])
+            + struct.pack("<HBHHB10x", low, self.charset, self.status, high, SALT_SIZE + 1)
+            + encode_nul_terminated_bytes(self.salt[_SALT_FIRST_PART_BYTES:])
+            + encode_nul_terminated_bytes(self.auth_plugin.encode())
         )
 
     @classmethod
@@ -104,14 +104,7 @@ class SslRequest:
 
     def encode(self) -> bytes:
         """Encode this SSLRequest as its fixed 32-byte MySQL packet payload."""
-        return (
-            PayloadWriter()
-            .append_uint(4, self.capabilities)
-            .append_uint(4, self.max_packet_size)
-            .append_uint(1, self.charset)
-            .append_raw_bytes(bytes(23))
-            .build_payload()
-        )
+        return _LOGIN_HEAD.pack(self.capabilities, self.max_packet_size, self.charset)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -141,32 +134,24 @@ class HandshakeResponse:
         fields are included.
         """
         charset = charset_of_collation(self.charset)
-        writer = (
-            PayloadWriter()
-            .append_uint(4, self.capabilities)
-            .append_uint(4, self.max_packet_size)
-            .append_uint(1, self.charset)
-            .append_raw_bytes(bytes(23))
-            .append_nul_terminated_bytes(charset.encode(self.user))
-        )
+        payload = _LOGIN_HEAD.pack(self.capabilities, self.max_packet_size, self.charset)
+        payload += encode_nul_terminated_bytes(charset.encode(self.user))
         if self.capabilities & Capability.PLUGIN_AUTH_LENENC_CLIENT_DATA:
-            writer.append_lenenc_bytes(self.auth_response)
+            payload += encode_lenenc_bytes(self.auth_response)
         elif self.capabilities & Capability.SECURE_CONNECTION:
-            writer.append_length_prefixed_bytes(self.auth_response)
+            payload += encode_length_prefixed_bytes(self.auth_response)
         else:
-            writer.append_nul_terminated_bytes(self.auth_response)
+            payload += encode_nul_terminated_bytes(self.auth_response)
         if self.capabilities & Capability.CONNECT_WITH_DB:
-            writer.append_nul_terminated_bytes(charset.encode(self.database))
+            payload += encode_nul_terminated_bytes(charset.encode(self.database))
         if self.capabilities & Capability.PLUGIN_AUTH:
-            writer.append_nul_terminated_bytes(self.auth_plugin.encode())
+            payload += encode_nul_terminated_bytes(self.auth_plugin.encode())
         if self.capabilities & Capability.CONNECT_ATTRS:
-            inner = PayloadWriter()
-            for key, value in self.attributes.items():
-                inner.append_lenenc_bytes(key.encode()).append_lenenc_bytes(value.encode())
-            writer.append_lenenc_bytes(inner.build_payload())
+            texts = (encode_lenenc_bytes(text.encode()) for pair in self.attributes.items() for text in pair)
+            payload += encode_lenenc_bytes(b"".join(texts))
         if self.capabilities & Capability.ZSTD_COMPRESSION_ALGORITHM:
-            writer.append_uint(1, self.zstd_level)
-        return writer.build_payload()
+            payload += bytes((self.zstd_level,))
+        return payload
 
 
 def decode_handshake_response(payload: bytes) -> HandshakeResponse | SslRequest:
@@ -184,7 +169,7 @@ def decode_handshake_response(payload: bytes) -> HandshakeResponse | SslRequest:
         max_packet_size = reader.read_uint(4, "maximum packet size")
         charset = reader.read_uint(1, "character set")
         reader.read_bytes(23, "filler")
-        if capabilities & Capability.SSL and len(payload) == _SSL_REQUEST_PAYLOAD_BYTES:
+        if capabilities & Capability.SSL and len(payload) == _LOGIN_HEAD.size:
             return SslRequest(capabilities=capabilities, max_packet_size=max_packet_size, charset=charset)
         user = reader.read_nul_terminated_bytes("user name")
         auth_response = _read_auth_response(reader, capabilities)
@@ -243,35 +228,22 @@ def encode_ok_packet(*, status: ServerStatus = ServerStatus.AUTOCOMMIT, warnings
     """Encode a MySQL OK packet without session state information. A non-empty `info` message is appended as a
     length-encoded string.
     """
-    packet = (
-        PayloadWriter()
-        .append_raw_bytes(b"\x00")
-        .append_lenenc_int(0)  # affected rows
-        .append_lenenc_int(0)
-        .append_uint(2, status)
-        .append_uint(2, warnings)
-    )
-    return (packet.append_lenenc_bytes(info.encode()) if info else packet).build_payload()
+    # The header, the number of affected rows and the last insert id are all 0.
+    return struct.pack("<3xHH", status, warnings) + (encode_lenenc_bytes(info.encode()) if info else b"")
 
 
 def encode_prepare_ok(statement_id: int) -> bytes:
     """Encode the OK response to COM_STMT_PREPARE. It declares no parameters and no columns, because the column
     definitions are sent when the statement is executed.
     """
-    return (
-        PayloadWriter()
-        .append_raw_bytes(b"\x00")
-        .append_uint(4, statement_id)
-        .append_raw_bytes(bytes(7))
-        .build_payload()
-    )
+    return struct.pack("<xI7x", statement_id)
 
 
 def encode_eof_packet(status: ServerStatus = ServerStatus.AUTOCOMMIT, warnings: int = 0) -> bytes:
     """Encode a 5-byte MySQL EOF packet. It ends a non-blocking binlog dump, or a result set for a client without
     CLIENT_DEPRECATE_EOF.
     """
-    return PayloadWriter().append_raw_bytes(b"\xfe").append_uint(2, warnings).append_uint(2, status).build_payload()
+    return struct.pack("<BHH", 0xFE, warnings, status)
 
 
 def encode_result_set_terminator(status: ServerStatus = ServerStatus.AUTOCOMMIT, warnings: int = 0) -> bytes:
@@ -299,10 +271,8 @@ def encode_err_packet(error: MySQLError, *, with_sqlstate: bool = True, charset:
         text = error.encoded_message
     elif charset not in WIDE_CHARSETS:
         text = charset.convert_from_utf8(text)
-    writer = PayloadWriter().append_raw_bytes(b"\xff").append_uint(2, error.code)
-    if with_sqlstate:
-        writer.append_raw_bytes(b"#").append_raw_bytes(error.sqlstate.encode("ascii"))
-    return writer.append_raw_bytes(text).build_payload()
+    state = b"#" + error.sqlstate.encode("ascii") if with_sqlstate else b""
+    return struct.pack("<BH", 0xFF, error.code) + state + text
 
 
 def decode_err_packet(payload: bytes) -> MySQLError:
@@ -319,13 +289,7 @@ def decode_err_packet(payload: bytes) -> MySQLError:
 
 def encode_auth_switch(plugin: str, salt: bytes) -> bytes:
     """Encode a request to the client to authenticate again with another plugin."""
-    return (
-        PayloadWriter()
-        .append_raw_bytes(b"\xfe")
-        .append_nul_terminated_bytes(plugin.encode())
-        .append_nul_terminated_bytes(salt)
-        .build_payload()
-    )
+    return b"\xfe" + encode_nul_terminated_bytes(plugin.encode()) + encode_nul_terminated_bytes(salt)
 
 
 def encode_auth_more_data(data: bytes) -> bytes:

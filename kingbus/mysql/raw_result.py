@@ -11,7 +11,7 @@ from typing import Final, Self
 
 from kingbus.mysql.constants import BINARY_VALUE_BYTES_BY_COLUMN_TYPE, NULL_BITMAP_OFFSET
 from kingbus.mysql.result_charsets import CHARSET_BY_COLLATION, CHARSET_BY_ENCODED_CATALOG_NAME, UTF8, Charset
-from kingbus.mysql.wire import PayloadFieldReader, encode_lenenc_int
+from kingbus.mysql.wire import PayloadFieldReader, encode_lenenc_bytes, encode_lenenc_int
 
 RawRow = list[bytes | None]
 
@@ -44,7 +44,7 @@ class RawColumn:
         return cls(names, fields, CHARSET_BY_ENCODED_CATALOG_NAME.get(names[0]))
 
     def encode(self) -> bytes:
-        return b"".join(map(_encode_lenenc_bytes, self.names)) + self.fixed_length_fields
+        return b"".join(map(encode_lenenc_bytes, self.names)) + self.fixed_length_fields
 
     @property
     def charset(self) -> Charset:
@@ -147,10 +147,10 @@ class RawResult:
     def _encode_row(self, row: RawRow) -> bytes:
         row = list(map(RawColumn.to_original_charset, self.columns, row, strict=False))
         if not self.binary:
-            return b"".join(_NULL_VALUE_MARKER if cell is None else _encode_lenenc_bytes(cell) for cell in row)
+            return b"".join(_NULL_VALUE_MARKER if cell is None else encode_lenenc_bytes(cell) for cell in row)
         nulls = sum(1 << at for at, cell in enumerate(row, NULL_BITMAP_OFFSET) if cell is None)
         cells = (
-            cell if column.binary_value_width else _encode_lenenc_bytes(cell)
+            cell if column.binary_value_width else encode_lenenc_bytes(cell)
             for column, cell in zip(self.columns, row, strict=True)
             if cell is not None
         )
@@ -177,10 +177,6 @@ def _convert_column_to_utf8(rows: Sequence[RawRow], at: int, wide: Charset) -> b
     for row, text in texts:
         row[at] = text.encode()
     return True
-
-
-def _encode_lenenc_bytes(value: bytes) -> bytes:
-    return encode_lenenc_int(len(value)) + value
 
 
 def _null_bitmap_size(columns: Sequence[RawColumn]) -> int:

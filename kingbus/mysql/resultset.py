@@ -12,7 +12,7 @@ from decimal import Decimal
 from kingbus.mysql.constants import CHARSET_BINARY, NULL_BITMAP_OFFSET, ColumnFlag, ColumnType, ServerStatus
 from kingbus.mysql.messages import encode_eof_packet, encode_result_set_terminator
 from kingbus.mysql.result_charsets import COLUMN_CATALOG_NAME, UTF8, Charset
-from kingbus.mysql.wire import PayloadWriter, encode_lenenc_int
+from kingbus.mysql.wire import encode_lenenc_bytes, encode_lenenc_int
 
 _NO_FLAGS = ColumnFlag(0)
 _TEXT_COLUMN_TYPES = {
@@ -71,30 +71,14 @@ class Column:
 
     def encode(self, charset: Charset = UTF8) -> bytes:
         """Encode the column definition as a payload (ColumnDefinition41)."""
-        text = self.type in _TEXT_COLUMN_TYPES
-        flags = self.flags if text else self.flags | ColumnFlag.BINARY
-        return (
-            PayloadWriter()
-            .append_lenenc_bytes(charset.encode(COLUMN_CATALOG_NAME))
-            .append_lenenc_bytes(b"")
-            .append_lenenc_bytes(charset.encode(self.table))
-            .append_lenenc_bytes(charset.encode(self.table))
-            .append_lenenc_bytes(charset.encode(self.name))
-            .append_lenenc_bytes(b"")
-            .append_lenenc_int(0x0C)
-            .append_uint(2, charset.default_collation_id if text else CHARSET_BINARY)
-            .append_uint(
-                4,
-                self.length * charset.bytes_per_char_max // UTF8.bytes_per_char_max
-                if text
-                else _DISPLAY_WIDTHS[self.type],
-            )
-            .append_uint(1, self.type)
-            .append_uint(2, flags)
-            .append_uint(1, 31 if text else 0)
-            .append_uint(2, 0)
-            .build_payload()
-        )
+        if self.type in _TEXT_COLUMN_TYPES:
+            length = self.length * charset.bytes_per_char_max // UTF8.bytes_per_char_max
+            fields = charset.default_collation_id, length, self.type, self.flags, 31
+        else:
+            fields = CHARSET_BINARY, _DISPLAY_WIDTHS[self.type], self.type, self.flags | ColumnFlag.BINARY, 0
+        original_name = encode_lenenc_bytes(b"")
+        names = encode_column_name_fields(self.name, charset, self.table) + original_name
+        return names + encode_lenenc_bytes(struct.pack("<HIBHB2x", *fields))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -127,7 +111,7 @@ class ResultSet:
 
         Set `binary` to use the binary row format of prepared statements.
         """
-        payloads = [PayloadWriter().append_lenenc_int(len(self.columns)).build_payload()]
+        payloads = [encode_lenenc_int(len(self.columns))]
         payloads += (column.encode(charset) for column in self.columns)
         if not deprecate_eof:
             payloads.append(encode_eof_packet(status))
@@ -149,6 +133,14 @@ class ResultSet:
         return encode(status, self.warnings)
 
 
+def encode_column_name_fields(label: str, charset: Charset, table: str = "") -> bytes:
+    """Encode the first five fields (catalog, schema, table, original table and name) of a MySQL column definition, for
+    a column named `label`. A computed column has no table.
+    """
+    names = COLUMN_CATALOG_NAME, "", table, table, label
+    return b"".join(encode_lenenc_bytes(charset.encode(name)) for name in names)
+
+
 def _encode_text_row(values: Sequence[CellValue], charsets: Sequence[Charset]) -> bytes:
     parts: list[bytes] = []
     for value, charset in zip(values, charsets, strict=True):
@@ -162,23 +154,23 @@ def _encode_text_row(values: Sequence[CellValue], charsets: Sequence[Charset]) -
 
 def _encode_binary_row(columns: Sequence[Column], values: Sequence[CellValue], charsets: Sequence[Charset]) -> bytes:
     nulls = bytearray((len(columns) + NULL_BITMAP_OFFSET + 7) // 8)
-    writer = PayloadWriter()
+    row = bytearray()
     cells = zip(columns, values, charsets, strict=True)
     for number, (column, value, charset) in enumerate(cells, NULL_BITMAP_OFFSET):
         if value is None:
             nulls[number // 8] |= 1 << number % 8
         elif column.type in _BINARY_INTEGER_BYTES_BY_TYPE:
             width = _BINARY_INTEGER_BYTES_BY_TYPE[column.type]
-            writer.append_raw_bytes((int(value) & (1 << 8 * width) - 1).to_bytes(width, "little"))
+            row += (int(value) & (1 << 8 * width) - 1).to_bytes(width, "little")
         elif column.type in {ColumnType.DATETIME, ColumnType.TIMESTAMP, ColumnType.DATE}:
-            writer.append_raw_bytes(_encode_binary_datetime(str(value)))
+            row += _encode_binary_datetime(str(value))
         elif column.type is ColumnType.DOUBLE:
-            writer.append_raw_bytes(struct.pack("<d", float(value)))
+            row += struct.pack("<d", float(value))
         elif column.type is ColumnType.TIME:
-            writer.append_raw_bytes(_encode_binary_time(str(value)))
+            row += _encode_binary_time(str(value))
         else:
-            writer.append_lenenc_bytes(charset.encode(str(value)))
-    return b"\0" + bytes(nulls) + writer.build_payload()
+            row += encode_lenenc_bytes(charset.encode(str(value)))
+    return b"\0" + nulls + row
 
 
 def _encode_binary_datetime(text: str) -> bytes:
@@ -186,19 +178,18 @@ def _encode_binary_datetime(text: str) -> bytes:
     decimal places, or is only a date.
     """
     whole, _, digits = text.partition(".")
-    year, *parts = whole.replace(" ", "-").replace(":", "-").split("-")
-    microseconds = int(digits.ljust(6, "0"))
-    writer = PayloadWriter().append_uint(1, 11 if microseconds else 2 + len(parts)).append_uint(2, int(year))
-    for part in parts:
-        writer.append_uint(1, int(part))
-    return (writer.append_uint(4, microseconds) if microseconds else writer).build_payload()
+    year, *parts = map(int, whole.replace(" ", "-").replace(":", "-").split("-"))
+    return _encode_with_fraction(struct.pack("<H", year) + bytes(parts), digits)
 
 
 def _encode_binary_time(text: str) -> bytes:
     """Encode a TIME value for the binary protocol. The text looks like `-838:59:59`, with up to six decimal places."""
     whole, _, digits = text.partition(".")
     hours, minutes, seconds = map(int, whole.removeprefix("-").split(":"))
+    fields = struct.pack("<?IBBB", text.startswith("-"), *divmod(hours, 24), minutes, seconds)
+    return _encode_with_fraction(fields, digits)
+
+
+def _encode_with_fraction(fields: bytes, digits: str) -> bytes:
     microseconds = int(digits.ljust(6, "0"))
-    writer = PayloadWriter().append_uint(1, 12 if microseconds else 8).append_uint(1, text.startswith("-"))
-    writer.append_uint(4, hours // 24).append_uint(1, hours % 24).append_uint(1, minutes).append_uint(1, seconds)
-    return (writer.append_uint(4, microseconds) if microseconds else writer).build_payload()
+    return encode_lenenc_bytes(fields + struct.pack("<I", microseconds) if microseconds else fields)

@@ -1,7 +1,5 @@
 """The basic types of the MySQL protocol: fixed and length-encoded integers and strings."""
 
-from typing import Self
-
 from kingbus.mysql.errors import MalformedPacketError
 
 
@@ -13,9 +11,9 @@ class PayloadFieldReader:
 
     __slots__ = ("_data", "_offset")
 
-    def __init__(self, data: bytes, offset: int = 0) -> None:
+    def __init__(self, data: bytes) -> None:
         self._data = data
-        self._offset = offset
+        self._offset = 0
 
     @property
     def remaining_byte_count(self) -> int:
@@ -89,51 +87,18 @@ def encode_lenenc_int(value: int) -> bytes:
     return b"\xfe" + value.to_bytes(8, "little")
 
 
-class PayloadWriter:
-    """Builds a MySQL packet payload by appending integer and string fields. The appending methods return the writer, so
-    that calls can be chained.
-    """
+def encode_lenenc_bytes(value: bytes) -> bytes:
+    """Encode a string that is preceded by its length as a length-encoded integer."""
+    return encode_lenenc_int(len(value)) + value
 
-    __slots__ = ("_data",)
 
-    def __init__(self) -> None:
-        self._data = bytearray()
+def encode_length_prefixed_bytes(value: bytes) -> bytes:
+    """Encode a string of at most 255 bytes that is preceded by its length in one byte."""
+    assert len(value) <= 0xFF, "too long for its length byte"
+    return bytes((len(value),)) + value
 
-    def append_raw_bytes(self, value: bytes) -> Self:
-        """Append bytes as they are."""
-        self._data += value
-        return self
 
-    def append_uint(self, width: int, value: int) -> Self:
-        """Append a little-endian unsigned integer of `width` bytes."""
-        self._data += value.to_bytes(width, "little")
-        return self
-
-    def append_lenenc_int(self, value: int) -> Self:
-        """Append a length-encoded integer."""
-        self._data += encode_lenenc_int(value)
-        return self
-
-    def append_lenenc_bytes(self, value: bytes) -> Self:
-        """Append a string that is preceded by its length as a length-encoded integer."""
-        self._data += encode_lenenc_int(len(value))
-        self._data += value
-        return self
-
-    def append_length_prefixed_bytes(self, value: bytes) -> Self:
-        """Append a string of at most 255 bytes that is preceded by its length in one byte."""
-        assert len(value) <= 0xFF, "too long for its length byte"
-        self._data.append(len(value))
-        self._data += value
-        return self
-
-    def append_nul_terminated_bytes(self, value: bytes) -> Self:
-        """Append a string and a terminating NUL."""
-        assert b"\0" not in value, "a NUL inside would end the string early"
-        self._data += value
-        self._data.append(0)
-        return self
-
-    def build_payload(self) -> bytes:
-        """Return the payload that has been built."""
-        return bytes(self._data)
+def encode_nul_terminated_bytes(value: bytes) -> bytes:
+    """Encode a string and a terminating NUL."""
+    assert b"\0" not in value, "a NUL inside would end the string early"
+    return value + b"\0"

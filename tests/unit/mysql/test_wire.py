@@ -7,13 +7,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kingbus.mysql.errors import MalformedPacketError
-from kingbus.mysql.wire import PayloadFieldReader, PayloadWriter
+from kingbus.mysql.wire import (
+    PayloadFieldReader,
+    encode_lenenc_bytes,
+    encode_lenenc_int,
+    encode_length_prefixed_bytes,
+    encode_nul_terminated_bytes,
+)
 
 
 @given(st.integers(0, 2**64 - 1))
 def test_length_encoded_integers_round_trip(value: int) -> None:
     """Every 64-bit integer is read back as written, with nothing left over."""
-    reader = PayloadFieldReader(PayloadWriter().append_lenenc_int(value).build_payload())
+    reader = PayloadFieldReader(encode_lenenc_int(value))
 
     assert value == reader.read_lenenc_int("value")
     assert reader.remaining_byte_count == 0
@@ -22,19 +28,13 @@ def test_length_encoded_integers_round_trip(value: int) -> None:
 @pytest.mark.parametrize(("value", "size"), [(0xFA, 1), (0xFB, 3), (0xFFFF, 3), (0x10000, 4), (0x1000000, 9)])
 def test_length_encoded_integers_take_the_shortest_form(value: int, size: int) -> None:
     """The width changes exactly where the protocol says."""
-    assert size == len(PayloadWriter().append_lenenc_int(value).build_payload())
+    assert size == len(encode_lenenc_int(value))
 
 
 @given(st.binary(max_size=300).filter(lambda data: b"\0" not in data), st.binary(max_size=300))
 def test_nul_terminated_and_length_encoded_strings_round_trip(text: bytes, data: bytes) -> None:
     """NUL-terminated and length-encoded strings follow each other without loss."""
-    written = (
-        PayloadWriter()
-        .append_nul_terminated_bytes(text)
-        .append_lenenc_bytes(data)
-        .append_length_prefixed_bytes(data[:255])
-        .build_payload()
-    )
+    written = encode_nul_terminated_bytes(text) + encode_lenenc_bytes(data) + encode_length_prefixed_bytes(data[:255])
     reader = PayloadFieldReader(written)
 
     assert text == reader.read_nul_terminated_bytes("text")
