@@ -5,7 +5,6 @@ PASSWORD and FLUSH, with their new and old keywords. `administration` executes t
 raises error 1235, and is never silently ignored. Passwords are kept in fields that `repr` does not show.
 """
 
-from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Final, Literal
 
@@ -178,10 +177,8 @@ def parse_change_source(reader: TokenReader) -> ChangeSourceStatement:
     if not reader.accept_word("MASTER"):
         reader.expect_keyword_sequence("REPLICATION", "SOURCE")
     reader.expect_any_keyword("TO")
-    options = [_parse_source_option(reader)]
-    while reader.accept_operator(","):
-        options.append(_parse_source_option(reader))
-    return ChangeSourceStatement(options=tuple(options), channel=parse_channel(reader))
+    options = reader.expect_list(lambda: _parse_source_option(reader))
+    return ChangeSourceStatement(options=options, channel=parse_channel(reader))
 
 
 def _parse_source_option(reader: TokenReader) -> tuple[str, CellValue]:
@@ -206,9 +203,7 @@ def _parse_server_id_list(reader: TokenReader) -> str:
     reader.expect_operator("(")
     if reader.accept_operator(")"):
         return ""
-    found = [reader.expect_integer()]
-    while reader.accept_operator(","):
-        found.append(reader.expect_integer())
+    found = reader.expect_list(reader.expect_integer)
     reader.expect_operator(")")
     return ",".join(map(str, found))
 
@@ -260,9 +255,7 @@ _FLUSH_LOG_KINDS: Final = ("BINARY", "ENGINE", "ERROR", "GENERAL", "RELAY", "SLO
 def parse_flush(reader: TokenReader) -> FlushStatement:
     """Parse the rest of a FLUSH statement, after the keyword FLUSH."""
     reader.accept_word("LOCAL", "NO_WRITE_TO_BINLOG")
-    found = [_parse_flush_target(reader)]
-    while reader.accept_operator(","):
-        found.append(_parse_flush_target(reader))
+    found = reader.expect_list(lambda: _parse_flush_target(reader))
     return FlushStatement(flush_targets=", ".join(found))
 
 
@@ -287,7 +280,7 @@ def _parse_flush_target(reader: TokenReader) -> str:
 def parse_create_user(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with CREATE USER."""
     lenient = bool(reader.accept_word_sequence("IF", "NOT", "EXISTS"))
-    users = _parse_comma_list(reader, _parse_account_and_password)
+    users = reader.expect_list(lambda: _parse_account_and_password(reader))
     require = _parse_require_clause(reader)
     _reject_unsupported_user_options(reader)
     return UserStatement(action="create", users=users, lenient=lenient, require=require)
@@ -296,7 +289,7 @@ def parse_create_user(reader: TokenReader) -> UserStatement:
 def parse_alter_user(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with ALTER USER."""
     lenient = bool(reader.accept_word_sequence("IF", "EXISTS"))
-    users = _parse_comma_list(reader, _parse_altered_account)
+    users = reader.expect_list(lambda: _parse_altered_account(reader))
     require = _parse_require_clause(reader)
     _reject_unsupported_user_options(reader)
     if require is None and any(user.password is None and not user.discard for user in users):
@@ -307,7 +300,7 @@ def parse_alter_user(reader: TokenReader) -> UserStatement:
 def parse_drop_user(reader: TokenReader) -> UserStatement:
     """Parse the rest of a statement that begins with DROP USER."""
     lenient = bool(reader.accept_word_sequence("IF", "EXISTS"))
-    return UserStatement(action="drop", users=_parse_comma_list(reader, parse_account), lenient=lenient)
+    return UserStatement(action="drop", users=reader.expect_list(lambda: parse_account(reader)), lenient=lenient)
 
 
 def parse_set_password(reader: TokenReader) -> UserStatement:
@@ -326,7 +319,7 @@ def parse_grant(reader: TokenReader) -> UserStatement:
     rights = rights_from_privileges(_parse_privilege_list(reader))
     _expect_global_privilege_level(reader)
     reader.expect_any_keyword("TO")
-    users = _parse_comma_list(reader, parse_account)
+    users = reader.expect_list(lambda: parse_account(reader))
     if reader.accept_word("WITH"):
         raise not_supported_error("GRANT ... WITH GRANT OPTION: on a relay, only administrators may grant")
     if reader.accept_word("AS"):
@@ -347,14 +340,7 @@ def parse_revoke(reader: TokenReader) -> UserStatement:
     else:
         _expect_global_privilege_level(reader)
     reader.expect_any_keyword("FROM")
-    return UserStatement(action="revoke", users=_parse_comma_list(reader, parse_account), rights=rights)
-
-
-def _parse_comma_list[T](reader: TokenReader, read: Callable[[TokenReader], T]) -> tuple[T, ...]:
-    found = [read(reader)]
-    while reader.accept_operator(","):
-        found.append(read(reader))
-    return tuple(found)
+    return UserStatement(action="revoke", users=reader.expect_list(lambda: parse_account(reader)), rights=rights)
 
 
 def parse_account(reader: TokenReader) -> AccountSpecification:
@@ -513,8 +499,6 @@ def _expect_global_privilege_level(reader: TokenReader) -> None:
     if reader.next_token.is_any_keyword("TO", "FROM"):
         raise not_supported_error("roles")
     reader.expect_any_keyword("ON")
-    if not reader.accept_operator("*"):
-        raise not_supported_error("privileges on a database or table: a relay accepts only ON *.*")
-    if not reader.accept_operator("."):
+    if not (reader.accept_operator("*") and reader.accept_operator(".")):
         raise not_supported_error("privileges on a database or table: a relay accepts only ON *.*")
     reader.expect_operator("*")

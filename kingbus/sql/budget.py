@@ -72,6 +72,12 @@ class StatementResourceBudget:
         """Whether the statement has done enough work that it should call `turn` to let other tasks run."""
         return self._spent >= self._turn_at
 
+    async def charge_and_yield(self, steps: int, of: str) -> None:
+        """Charge work as `charge_work_units` does, and let other tasks run if it is time for that."""
+        self.charge_work_units(steps, of)
+        if self.should_yield:
+            await self.turn()
+
     async def turn(self) -> None:
         """Yield to the event loop, so that other tasks can run."""
         await take_turn()

@@ -109,9 +109,7 @@ class EvaluationScope:
 
 async def evaluate_expression(expression: Expression, scope: EvaluationScope) -> CellValue:
     """Evaluate an expression and return its value. Raises MySQLError."""
-    scope.budget.charge_work_units(1, "expressions")
-    if scope.budget.should_yield:
-        await scope.budget.turn()
+    await scope.budget.charge_and_yield(1, "expressions")
     match expression:
         case Literal(value=value):
             return value
@@ -185,9 +183,7 @@ async def _apply_operator_within_budget(operator: str, values: list[CellValue], 
     because a comparison reads them completely.
     """
     characters = sum(len(value) for value in values if isinstance(value, str))
-    scope.budget.charge_work_units(1 + (characters >> 6), operator.upper())
-    if scope.budget.should_yield:
-        await scope.budget.turn()
+    await scope.budget.charge_and_yield(1 + (characters >> 6), operator.upper())
     return apply_sql_operator(operator, values)
 
 
@@ -199,9 +195,7 @@ async def evaluate_like(text: str, pattern: CellValue, scope: EvaluationScope) -
     scope.budget.charge_work_units(length // 8, "LIKE")
     for start in range(0, len(text), _LIKE_CHARS_PER_YIELD):
         piece = text[start : start + _LIKE_CHARS_PER_YIELD]
-        scope.budget.charge_work_units(len(piece) * steps_each // 4, "LIKE")
-        if scope.budget.should_yield:
-            await scope.budget.turn()
+        await scope.budget.charge_and_yield(len(piece) * steps_each // 4, "LIKE")
         places = found.advance_match(piece, places)
     return int(found.has_reached_pattern_end(places))
 
@@ -331,7 +325,7 @@ def describe_result_column(expression: Expression, label: str, value: CellValue,
     """Describe the result column of an expression, with the type that real servers report. Raises error 1054 for an
     unknown column.
     """
-    _require_columns_exist(expression, scope)
+    check_columns_exist(expression, scope)
     match expression, value:
         case BareIdentifier(text=text), _:
             column = scope.resolve_column(expression)
@@ -400,20 +394,14 @@ def _type_of_value(value: CellValue) -> ColumnType:
     return ColumnType.LONGLONG if isinstance(value, int) else ColumnType.VAR_STRING
 
 
-def _require_columns_exist(expression: Expression, scope: EvaluationScope) -> None:
-    """Check that the expression's columns exist, even if there is no row."""
+def check_columns_exist(expression: Expression | None, scope: EvaluationScope) -> None:
+    """Raise error 1054 if the expression refers to an unknown column, even if there is no row."""
     match expression:
         case BareIdentifier():
             scope.resolve_column(expression)
         case FunctionCall(arguments=inside) | OperatorExpression(operands=inside):
             for each in inside:
-                _require_columns_exist(each, scope)
+                check_columns_exist(each, scope)
         case CaseExpression():
             for each in _list_case_subexpressions(expression):
-                _require_columns_exist(each, scope)
-
-
-def check_columns_exist(expression: Expression | None, scope: EvaluationScope) -> None:
-    """Raise error 1054 if the expression refers to an unknown column."""
-    if expression is not None:
-        _require_columns_exist(expression, scope)
+                check_columns_exist(each, scope)

@@ -32,6 +32,7 @@ from kingbus.binlog.mariadb import (
 from kingbus.binlog.payload import PayloadHeader
 from kingbus.binlog.table_map import decompress_mariadb_data, read_schema_and_table
 from kingbus.mysql.versions import parse_server_version
+from kingbus.texts import quote_sql_identifier
 
 LISTED_STATEMENT_BYTES_MAX = 128 << 20
 """The largest statement that is listed, because its row must be held in memory."""
@@ -175,8 +176,8 @@ def _describe_query_event(event: memoryview, crc_bytes: int) -> str:
         statement = decompress_mariadb_data(statement, 0, bytes_max=LISTED_STATEMENT_BYTES_MAX)
     text = charsets.decode_for_display(statement, head.collation)
     if head.schema and not header.flags & _SUPPRESS_USE_FLAG:
-        schema = head.schema.decode("utf-8", errors="replace").replace("`", "``")
-        text = f"use `{schema}`; {text}"
+        schema = quote_sql_identifier(head.schema.decode("utf-8", errors="replace"))
+        text = f"use {schema}; {text}"
     return text if head.ddl_xid is None else f"{text} /* xid={head.ddl_xid} */"
 
 

@@ -99,9 +99,9 @@ async def parse_gtid_set_in_budget(value: CellValue, budget: StatementResourceBu
             return GtidSet.parse(text)
         count, encoded = 0, []
         for piece in split_gtid_set_text(text):
-            budget.charge_work_units(len(piece) // (16 if _is_ascending_single_uuid_text(piece) else 1), "GTID sets")
-            if budget.should_yield:
-                await budget.turn()
+            await budget.charge_and_yield(
+                len(piece) // (16 if _is_ascending_single_uuid_text(piece) else 1), "GTID sets"
+            )
             groups, body = _encode_tagged_gtid_set_body(GtidSet.parse(piece))
             count += groups
             if count > DUMP_GTID_SET_UUIDS_MAX + len(text) // PIECE_CHARS:
@@ -140,9 +140,7 @@ async def gtid_subset(first: CellValue, second: CellValue, budget: StatementReso
 async def gtid_subtract(first: CellValue, second: CellValue, budget: StatementResourceBudget) -> str:
     """Implement GTID_SUBTRACT: return the GTIDs of the first set that are not in the second."""
     sets = (await parse_gtid_set_in_budget(first, budget), await parse_gtid_set_in_budget(second, budget))
-    budget.charge_work_units((len(str(first)) + len(str(second))) // 64, "GTID sets")
-    if budget.should_yield:
-        await budget.turn()
+    await budget.charge_and_yield((len(str(first)) + len(str(second))) // 64, "GTID sets")
     return await format_gtid_set_on_one_line(sets[0].subtract(sets[1]), budget)
 
 
@@ -170,9 +168,7 @@ async def format_gtid_set_on_one_line(found: GtidSet, budget: StatementResourceB
     last = b"", ""
     runs = found.runs()
     while some := list(islice(runs, _INTERVALS_PER_YIELD)):
-        budget.charge_work_units(len(some), "GTID sets")
-        if budget.should_yield:
-            await budget.turn()
+        await budget.charge_and_yield(len(some), "GTID sets")
         for uuid, tag, start, end in some:
             if uuid != last[0]:
                 parts.append(f",{UUID(bytes=uuid)}")

@@ -77,7 +77,7 @@ class _FromClauseResult:
 async def execute_select(query: SelectStatement, scope: EvaluationScope) -> ResultSet:
     """Execute a SELECT and return its result set. Raises MySQLError."""
     scope = replace(scope, run_subquery=_execute_subquery)
-    await _charge_budget_and_yield(scope, _WORK_UNITS_PER_SELECT, "queries")
+    await scope.budget.charge_and_yield(_WORK_UNITS_PER_SELECT, "queries")
     if not query.tables and not query.union_queries and not query.order_by and query.where_condition is None:
         return await _select_without_tables(query, scope)
     if not query.union_queries:
@@ -88,12 +88,6 @@ async def execute_select(query: SelectStatement, scope: EvaluationScope) -> Resu
     bare = replace(scope, columns=(), column_indexes_by_name={}, row=(), rows=None)
     made = await _apply_order_by(query, columns, [(list(row), bare) for row in rows])
     return ResultSet(columns=_widen_column_types(columns, rows), rows=_apply_limit(query, made))
-
-
-async def _charge_budget_and_yield(scope: EvaluationScope, steps: int, of: str) -> None:
-    scope.budget.charge_work_units(steps, of)
-    if scope.budget.should_yield:
-        await scope.budget.turn()
 
 
 def _lowercase_within_budget(value: CellValue, scope: EvaluationScope, of: str) -> CellValue:
@@ -158,7 +152,7 @@ async def _apply_unions(
         columns = list(map(_merge_union_column_types, columns, found.columns, strict=False))
         rows += found.rows
         if not keeps_equal:
-            await _charge_budget_and_yield(scope, len(rows) // 4, "UNION")
+            await scope.budget.charge_and_yield(len(rows) // 4, "UNION")
             rows = _remove_duplicate_rows(rows)
     return columns, rows
 
@@ -189,7 +183,7 @@ async def _evaluate_from_clause(tables: Sequence[TableReference], scope: Evaluat
             made = generate_system_table(table.database, table.name, scope.session, scope.connections)
             found, more, keeps_names = made.columns, made.rows, made.keeps_column_name_spelling
             invisible = made.invisible_columns
-        await _charge_budget_and_yield(scope, _WORK_UNITS_PER_SYSTEM_TABLE + len(more) + len(names) // 8, "tables")
+        await scope.budget.charge_and_yield(_WORK_UNITS_PER_SYSTEM_TABLE + len(more) + len(names) // 8, "tables")
         alias = (table.alias or table.name).lower()
         before = dict(names)
         for place, column in enumerate(found, len(columns)):
@@ -235,9 +229,7 @@ async def _join_rows(
         matched = False
         for second in right:
             row = (*first, *second)
-            scope.budget.charge_work_units(_WORK_UNITS_PER_JOINED_ROW + len(row), "joined rows")
-            if scope.budget.should_yield:
-                await scope.budget.turn()
+            await scope.budget.charge_and_yield(_WORK_UNITS_PER_JOINED_ROW + len(row), "joined rows")
             if condition is None or is_sql_true(await evaluate_expression(condition, replace(scope, row=row))):
                 rows.append(row)
                 matched = True

@@ -56,8 +56,7 @@ class SelectStatementParser(SqlExpressionParser):
             self.expect_any_keyword("UPDATE", "SHARE")
             self.accept_word("NOWAIT")
         elif self.accept_word("LOCK"):
-            for word in ("IN", "SHARE", "MODE"):
-                self.expect_any_keyword(word)
+            self.expect_keyword_sequence("IN", "SHARE", "MODE")
         if self.next_token.is_any_keyword("INTO"):
             raise not_supported_error("SELECT ... INTO")
         return replace(found, order_by=order, offset=offset, limit=limit, union_queries=tuple(union))
@@ -67,9 +66,7 @@ class SelectStatementParser(SqlExpressionParser):
         distinct = False
         while self.next_token.is_any_keyword("DISTINCT", *_SELECT_MODIFIER_KEYWORDS):
             distinct = self.consume_token().text.upper().startswith("DISTINCT") or distinct
-        items = [self.parse_select_item()]
-        while self.accept_operator(","):
-            items.append(self.parse_select_item())
+        items = self.expect_list(self.parse_select_item)
         if self.next_token.is_any_keyword("INTO"):
             raise not_supported_error("SELECT ... INTO")
         tables: tuple[TableReference, ...] = ()
@@ -83,7 +80,7 @@ class SelectStatementParser(SqlExpressionParser):
             if self.next_token.is_any_keyword("WITH"):
                 raise not_supported_error("GROUP BY ... WITH ROLLUP")
         return SelectStatement(
-            items=tuple(items),
+            items=items,
             is_distinct=distinct,
             tables=tables,
             where_condition=where,
@@ -133,12 +130,7 @@ class SelectStatementParser(SqlExpressionParser):
         return self._parse_sort_list()
 
     def _parse_sort_list(self) -> tuple[tuple[Expression, bool], ...]:
-        found = []
-        while True:
-            expression = self.parse_expression()
-            found.append((expression, self.accept_word("ASC", "DESC") == "DESC"))
-            if not self.accept_operator(","):
-                return tuple(found)
+        return self.expect_list(lambda: (self.parse_expression(), self.accept_word("ASC", "DESC") == "DESC"))
 
     def _parse_from_clause(self) -> tuple[TableReference, ...]:
         found = [self._parse_table_reference()]
@@ -166,11 +158,9 @@ class SelectStatementParser(SqlExpressionParser):
 
     def _parse_using_columns(self) -> tuple[str, ...]:
         self.expect_operator("(")
-        names = [self.expect_identifier_or_string()]
-        while self.accept_operator(","):
-            names.append(self.expect_identifier_or_string())
+        names = self.expect_list(self.expect_identifier_or_string)
         self.expect_operator(")")
-        return tuple(names)
+        return names
 
     def _parse_table_reference(self) -> TableReference:
         if self.accept_operator("("):

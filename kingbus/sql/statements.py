@@ -8,6 +8,7 @@ quoted only in the error 1064 that goes to the client.
 
 from dataclasses import dataclass, field, fields, is_dataclass, replace
 from functools import lru_cache
+from itertools import chain
 from typing import Final
 
 from kingbus.mysql.errors import MySQLError, evaluation_step_limit_error, not_supported_error, relay_has_no_tables_error
@@ -224,8 +225,12 @@ class _SqlStatementParser(SelectStatementParser):
                 return self._parse_purge_logs()
             case "START" | "STOP" | "RESET" | "CHANGE" | "FLUSH":
                 return self._parse_server_control_statement(first)
-            case "CREATE" | "ALTER" | "DROP" if self.accept_word("USER"):
-                return self._parse_user_statement(first)
+            case "CREATE" if self.accept_word("USER"):
+                return admin_statements.parse_create_user(self)
+            case "ALTER" if self.accept_word("USER"):
+                return admin_statements.parse_alter_user(self)
+            case "DROP" if self.accept_word("USER"):
+                return admin_statements.parse_drop_user(self)
             case "GRANT":
                 return admin_statements.parse_grant(self)
             case "REVOKE":
@@ -250,26 +255,14 @@ class _SqlStatementParser(SelectStatementParser):
             case _:
                 return admin_statements.parse_reset_replica(self)
 
-    def _parse_user_statement(self, first: str) -> Statement:
-        match first:
-            case "CREATE":
-                return admin_statements.parse_create_user(self)
-            case "ALTER":
-                return admin_statements.parse_alter_user(self)
-            case _:
-                return admin_statements.parse_drop_user(self)
-
     def _parse_mariadb_set_statement(self) -> Statement:
         """Parse MariaDB's `SET STATEMENT max_statement_time=30 FOR SELECT 1`, and return the inner statement.
 
         Connectors use this form to limit a query. The settings are ignored, because the relay applies its own limits to
         every query.
         """
-        self._parse_assignment()
-        while self.accept_operator(","):
-            self._parse_assignment()
-        if not self.accept_word("FOR"):
-            raise self.syntax_error_at_next_token()
+        self.expect_list(self._parse_assignment)
+        self.expect_any_keyword("FOR")
         if self.next_token.is_any_keyword("SET"):
             raise not_supported_error("SET in SET STATEMENT")
         return self._parse_statement_body()
@@ -277,10 +270,7 @@ class _SqlStatementParser(SelectStatementParser):
     def _parse_set(self) -> SetStatement | UserStatement:
         if self.accept_word("PASSWORD"):
             return admin_statements.parse_set_password(self)
-        assignments = self._parse_assignment()
-        while self.accept_operator(","):
-            assignments += self._parse_assignment()
-        return SetStatement(assignments=tuple(assignments))
+        return SetStatement(assignments=tuple(chain(*self.expect_list(self._parse_assignment))))
 
     def _parse_assignment(self) -> list[VariableAssignment]:
         if self.accept_word("NAMES") or self.accept_word_sequence("CHARACTER", "SET") or self.accept_word("CHARSET"):
@@ -375,10 +365,7 @@ class _SqlStatementParser(SelectStatementParser):
         return NoOpStatement()
 
     def _parse_do_statement(self) -> DoStatement:
-        expressions = [self.parse_select_item()[0]]
-        while self.accept_operator(","):
-            expressions.append(self.parse_select_item()[0])
-        return DoStatement(expressions=tuple(expressions))
+        return DoStatement(expressions=tuple(each for each, _ in self.expect_list(self.parse_select_item)))
 
     def _parse_kill(self) -> KillStatement:
         kind = self.accept_word("CONNECTION", "QUERY", "HARD", "SOFT")

@@ -5,6 +5,7 @@ comments as SQL. The regular expressions do not backtrack, so that no statement 
 """
 
 import re
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
@@ -282,6 +283,13 @@ class TokenReader:
         if self.next_token.kind is not TokenKind.STRING:
             raise self.syntax_error_at_next_token()
         return self.expect_identifier_or_string()
+
+    def expect_list[T](self, parse_item: Callable[[], T]) -> tuple[T, ...]:
+        """Parse one or more items that are separated by commas."""
+        items = [parse_item()]
+        while self.accept_operator(","):
+            items.append(parse_item())
+        return tuple(items)
 
     def end(self) -> None:
         """Raise a syntax error unless only semicolons remain."""

@@ -10,6 +10,7 @@ from kingbus.mysql.errors import no_such_grant_error, select_denied_error, user_
 from kingbus.mysql.resultset import CellValue, Column, ResultSet
 from kingbus.sql.administration import require
 from kingbus.sql.session import Session
+from kingbus.texts import quote_sql_identifier
 
 USER_TABLE_COLUMN_SPEC: Final = """
     Host:e1020! User:e128! Select_priv:e4! Insert_priv:e4! Update_priv:e4! Delete_priv:e4!
@@ -100,7 +101,7 @@ def format_quoted_account(name: str, host: str) -> str:
 
 
 def _format_backquoted_account(name: str, host: str) -> str:
-    return "@".join("`" + part.replace("`", "``") + "`" for part in (name, host))
+    return "@".join(map(quote_sql_identifier, (name, host)))
 
 
 def _find_visible_user(session: Session, name: str, host: str) -> RelayUserAccount | None:

@@ -12,11 +12,8 @@ from kingbus.statements.alterations import analyze_ddl_effects
 from kingbus.statements.column_specs import ColumnSpec, consume_clause_keywords
 from kingbus.statements.parser import StatementParser
 from kingbus.statements.reader import (
-    UTF8MB4_COLLATION_ID,
-    SqlDialect,
     StatementTokenCursor,
     UnfilterableStatementError,
-    iter_possible_sql_dialects,
 )
 from kingbus.statements.statement import ParsedBinlogStatement
 
@@ -59,15 +56,8 @@ def _is_constant(spec: ColumnSpec) -> bool:
 
 
 def _only_adds(statement: ParsedBinlogStatement) -> bool:
-    data, dialect = (
-        statement.text.encode(errors="replace"),
-        SqlDialect(sql_mode=statement.sql_mode, charset=UTF8MB4_COLLATION_ID),
-    )
     try:
-        return all(
-            _has_only_adding_clauses(StatementTokenCursor(data, statement.default_schema, each))
-            for each in iter_possible_sql_dialects(data, dialect)
-        )
+        return all(map(_has_only_adding_clauses, statement.iter_cursors()))
     except UnfilterableStatementError:
         return False
 

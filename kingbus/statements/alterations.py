@@ -12,11 +12,8 @@ from kingbus.statements.column_specs import (
 )
 from kingbus.statements.parser import StatementEffect, StatementParser
 from kingbus.statements.reader import (
-    UTF8MB4_COLLATION_ID,
-    SqlDialect,
     StatementTokenCursor,
     UnfilterableStatementError,
-    iter_possible_sql_dialects,
     make_unparsable_statement_error,
 )
 from kingbus.statements.statement import ParsedBinlogStatement, QualifiedTableName
@@ -114,14 +111,8 @@ def analyze_ddl_effects(statement: ParsedBinlogStatement) -> DdlTableEffects:
     if statement.is_unparsable:
         return DdlTableEffects(row_change_reason=UNPARSABLE_DDL_REASON)
     if statement.object_kind == "TABLE" and verb in {"CREATE", "ALTER"}:
-        data = statement.text.encode(errors="replace")
         try:
-            found, *others = (
-                _TableDdlParser(StatementTokenCursor(data, statement.default_schema, dialect)).parse_table_effects()
-                for dialect in iter_possible_sql_dialects(
-                    data, SqlDialect(sql_mode=statement.sql_mode, charset=UTF8MB4_COLLATION_ID)
-                )
-            )
+            found, *others = (_TableDdlParser(each).parse_table_effects() for each in statement.iter_cursors())
         except UnfilterableStatementError:
             return DdlTableEffects(row_change_reason=UNPARSABLE_DDL_REASON)
         return (

@@ -15,10 +15,7 @@ from kingbus.statements.built_ins import is_keyword_or_built_in_function
 from kingbus.statements.parser import StatementEffect
 from kingbus.statements.reach import find_referenced_objects
 from kingbus.statements.reader import (
-    UTF8MB4_COLLATION_ID,
-    SqlDialect,
     UnfilterableStatementError,
-    iter_possible_sql_dialects,
     tokenize_statement,
 )
 from kingbus.statements.statement import ParsedBinlogStatement, parse_query_event
@@ -67,10 +64,9 @@ def _is_obviously_plain(text: bytes) -> bool:
 def _is_plain_write(statement: ParsedBinlogStatement) -> bool:
     if statement.effect is not StatementEffect.WRITES or len(statement.text) > _TOKENIZED_CHARACTERS_MAX:
         return False
-    data = statement.text.encode(errors="replace")
-    dialects = iter_possible_sql_dialects(data, SqlDialect(sql_mode=statement.sql_mode, charset=UTF8MB4_COLLATION_ID))
     try:
-        keywords = {token.keyword_or_symbol for each in dialects for token in tokenize_statement(data, each)}
+        tokens = (token for each in statement.iter_cursors() for token in tokenize_statement(each.data, each.dialect))
+        keywords = {token.keyword_or_symbol for token in tokens}
     except UnfilterableStatementError:
         return False
     return keywords.isdisjoint(_BARRED_KEYWORDS) and not find_referenced_objects(statement).possible_stored_functions

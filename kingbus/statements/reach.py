@@ -13,12 +13,10 @@ from typing import Final
 from kingbus.statements.built_ins import is_keyword_or_built_in_function
 from kingbus.statements.parser import StatementEffect, StatementParser
 from kingbus.statements.reader import (
-    UTF8MB4_COLLATION_ID,
     SqlDialect,
     StatementTokenCursor,
     Token,
     UnfilterableStatementError,
-    iter_possible_sql_dialects,
     tokenize_statement,
 )
 from kingbus.statements.statement import ParsedBinlogStatement, QualifiedTableName, parse_statement_from_tokens
@@ -59,12 +57,9 @@ def find_referenced_objects(statement: ParsedBinlogStatement) -> ReferencedObjec
     reach = ReferencedObjects(is_incomplete=statement.may_change_unlisted_tables)
     is_creation = (statement.verb, statement.object_kind) == ("CREATE", "TABLE")
     if not reach.is_incomplete and (is_creation or statement.effect is StatementEffect.WRITES):
-        data = statement.text.encode(errors="replace")
         try:
-            for dialect in iter_possible_sql_dialects(
-                data, SqlDialect(sql_mode=statement.sql_mode, charset=UTF8MB4_COLLATION_ID)
-            ):
-                _collect_referenced_objects(data, statement.default_schema, dialect, reach)
+            for reader in statement.iter_cursors():
+                _collect_referenced_objects(reader.data, reader.database, reader.dialect, reach)
         except UnfilterableStatementError:
             reach.is_incomplete = True
     return reach

@@ -185,6 +185,13 @@ def iter_possible_sql_dialects(text: bytes, stated: SqlDialect) -> Iterator[SqlD
             yield replace(stated, sql_mode=mode | brackets)
 
 
+def iter_cursors_for_text(text: str, database: str, sql_mode: int) -> Iterator[StatementTokenCursor]:
+    """Yield a cursor over a decoded statement for each dialect in which the source may have parsed it."""
+    data = text.encode(errors="replace")
+    for dialect in iter_possible_sql_dialects(data, SqlDialect(sql_mode=sql_mode, charset=UTF8MB4_COLLATION_ID)):
+        yield StatementTokenCursor(data, database, dialect)
+
+
 def possible_dialects_for_event(text: bytes, sql_mode: int, charset: int) -> Iterator[SqlDialect]:
     """Yield each combination of `sql_mode`, character set and server flavor with which the raw statement text of a
     QUERY event may have to be tokenized. `charset` is the client's collation id, or 0 if that is unknown.

@@ -5,6 +5,7 @@ through a trigger, a function or a view are not found; the module `reach` finds 
 """
 
 import unicodedata
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
@@ -23,7 +24,7 @@ from kingbus.statements.reader import (
     SqlDialect,
     StatementTokenCursor,
     UnfilterableStatementError,
-    iter_possible_sql_dialects,
+    iter_cursors_for_text,
 )
 from kingbus.texts import quote_sql_identifier
 
@@ -136,6 +137,10 @@ class ParsedBinlogStatement:
         """
         return self.effect in {StatementEffect.CALLS, StatementEffect.UNREADABLE}
 
+    def iter_cursors(self) -> Iterator[StatementTokenCursor]:
+        """Yield a cursor over the text for each dialect in which the source may have parsed it."""
+        return iter_cursors_for_text(self.text, self.default_schema, self.sql_mode)
+
     def may_change_table(self, table: QualifiedTableName) -> bool:
         """Tell whether the statement changes this table, or may do so because its tables are unknown."""
         return self.may_change_unlisted_tables or any(map(table.may_be_same_table, self.tables))
@@ -184,10 +189,8 @@ def parse_statement_text(text: str, schema: str, *, sql_mode: int = 0) -> Parsed
     """Parse the SQL statement `text` to find what it does and which tables it changes. `schema` is the default database
     for unqualified table names.
     """
-    data = text.encode(errors="replace")
     found, *others = (
-        parse_statement_from_tokens(StatementTokenCursor(data, schema, dialect), text=text)
-        for dialect in iter_possible_sql_dialects(data, SqlDialect(sql_mode=sql_mode, charset=UTF8MB4_COLLATION_ID))
+        parse_statement_from_tokens(each, text=text) for each in iter_cursors_for_text(text, schema, sql_mode)
     )
     for other in others:
         found = _merge_alternative_parses(found, other)
