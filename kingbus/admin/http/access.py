@@ -30,7 +30,7 @@ from kingbus.accounts.roles import (
     AdminApiCaller,
     AdminApiRole,
 )
-from kingbus.admin.api.errors import AdminError, BadRequestError, ForbiddenError, TooLargeError
+from kingbus.admin.api.errors import AdminError, BadRequestError, ForbiddenError, TooLargeError, body_of
 from kingbus.admin.common.audit import REQUEST_STARTED_AUDIT_TEXT, AuditLogWriter
 from kingbus.admin.http.audit_details import format_audit_details, user_name_fields_for_path, user_names_in_body
 from kingbus.admin.http.callers import CallerAuthenticator, Logins
@@ -244,14 +244,13 @@ class AccessMiddleware:
             await self._authorize_and_serve_request(scope, receive, note_start)
         except AdminError as refusal:
             await _send_json_error(
-                note_start, refusal.status, str(refusal), hint=refusal.hint, is_script=_is_browser_script_request(scope)
+                note_start, refusal.status, body_of(refusal), is_script=_is_browser_script_request(scope)
             )
         except Exception:  # noqa: BLE001 - a request's error ends that request only
             _log.exception("request failed", method=scope["method"], path=scope["path"])
             if not started:
-                await _send_json_error(
-                    note_start, 500, "internal error while handling the request; see this node's log for details"
-                )
+                message = "internal error while handling the request; see this node's log for details"
+                await _send_json_error(note_start, 500, {"message": message})
 
     async def _authorize_and_serve_request(self, scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:
         headers = {bytes(name).lower(): bytes(value) for name, value in scope["headers"]}
@@ -503,10 +502,7 @@ def _is_browser_script_request(scope: AsgiScope) -> bool:
     return mode not in {b"", b"navigate"}
 
 
-async def _send_json_error(
-    send: AsgiSend, status: int, message: str, *, hint: str = "", is_script: bool = False
-) -> None:
-    reply = {"message": message, "hint": hint} if hint else {"message": message}
+async def _send_json_error(send: AsgiSend, status: int, reply: dict[str, str], *, is_script: bool = False) -> None:
     body = json.dumps(reply).encode()
     headers = [(b"content-type", b"application/json"), (b"content-length", str(len(body)).encode())]
     if status == 401:
