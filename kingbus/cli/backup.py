@@ -7,11 +7,10 @@ from typing import Annotated
 
 import typer
 
-from kingbus.api_types import BackupData
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
-from kingbus.cli.common.output import print_stderr, report_change, show_json, show_table
+from kingbus.cli.common.output import print_stderr, report_change, show_table
 from kingbus.gtid_texts import SWITCH_GTIDS_ON_HINT
 
 backup_group = typer.Typer(
@@ -23,10 +22,6 @@ backup_group = typer.Typer(
 BackupNameArgument = Annotated[str, typer.Argument(metavar="NAME", help="Up to 64 characters without spaces.")]
 
 _BACKUP_TABLE_COLUMNS = {"name": "BACKUP", "time": "NOTED", "complete": "COMPLETE", "gtids": "GTIDS"}
-
-
-def _print_backups(backups: list[BackupData], *, as_json: bool) -> None:
-    show_json(backups) if as_json else show_table(backups, _BACKUP_TABLE_COLUMNS)
 
 
 @backup_group.command()
@@ -49,7 +44,7 @@ def note(
     gtids = gtids or _read_backup_gtids(backup)
     with create_admin_client(admin, token_file) as api:
         backups = api.post_backups({"name": name, "gtids": gtids})
-    _print_backups(backups, as_json=as_json)
+    show_table(backups, _BACKUP_TABLE_COLUMNS, as_json=as_json)
     report_change(f"noted backup {name}", as_json=as_json)
     for warning in filter(None, (each.get("warning") for each in backups)):
         print_stderr(f"warning: {warning}")
@@ -77,7 +72,7 @@ def list_backups(
     """List the registered backups."""
     with create_admin_client(admin, token_file) as api:
         backups = api.get_backups()
-        _print_backups(backups, as_json=as_json)
+        show_table(backups, _BACKUP_TABLE_COLUMNS, as_json=as_json)
         archive = None if all(each["complete"] for each in backups) else api.get_archive()
     if archive is not None and archive["error"]:
         print_stderr(
@@ -95,5 +90,5 @@ def forget(
 ) -> None:
     """Unregister a database backup, so that the archive no longer keeps binlog files for it."""
     with create_admin_client(admin, token_file) as api:
-        _print_backups(api.delete_backups({"name": name}), as_json=as_json)
+        show_table(api.delete_backups({"name": name}), _BACKUP_TABLE_COLUMNS, as_json=as_json)
     report_change(f"forgot backup {name}; the archive no longer keeps files for it", as_json=as_json)

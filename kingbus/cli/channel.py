@@ -9,7 +9,7 @@ import typer
 from kingbus.api_types import ChannelData
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
-from kingbus.cli.common.output import print_stdout, report_change, show_json, show_table
+from kingbus.cli.common.output import print_stdout, report_change, show_table
 
 channel_group = typer.Typer(
     name="channel", help="Channels, each with its own source and binlog files.", no_args_is_help=True
@@ -29,7 +29,7 @@ _CHANNEL_TABLE_COLUMNS = {
 
 def show_channels(channels: list[ChannelData], *, as_json: bool) -> None:
     """Print the channels as a table, or as JSON."""
-    show_json(channels) if as_json else show_table(channels, _CHANNEL_TABLE_COLUMNS)
+    show_table(channels, _CHANNEL_TABLE_COLUMNS, as_json=as_json)
 
 
 @channel_group.command()

@@ -1,6 +1,5 @@
 """`kingbus instance add` and `seed`: make a server a replica of the relay."""
 
-import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -67,7 +66,7 @@ def add(
     options = _build_rejoin_options(server, user, relay_ca, replica_user, listener, target_password_file, channel)
     with working(channel) as stack:
         member = ClusterConnection(stack, admin, token_file)
-        work = InstanceAddRun(member, replace(options, may_promote=not no_promote), _print_and_flush)
+        work = InstanceAddRun(member, replace(options, may_promote=not no_promote), print_stdout)
         work.run(is_dry=dry_run)
         if not dry_run:
             work.notes += compare_with_former_source(member, channel, options.account, options.address)
@@ -122,7 +121,7 @@ def seed(
     with working(channel) as stack:
         member = ClusterConnection(stack, admin, token_file)
         replica = SeededReplica(
-            member, adding, _print_and_flush, command=command, may_promote=not no_promote, donor=donor, may_erase=erase
+            member, adding, print_stdout, command=command, may_promote=not no_promote, donor=donor, may_erase=erase
         )
         try:
             notes = replica.run()
@@ -134,11 +133,6 @@ def seed(
 
 def _proxy_note(address: str) -> str:
     return f"if `kingbus status` now warns that a proxy lacks this server: {format_proxy_advice(address)}"
-
-
-def _print_and_flush(line: str) -> None:
-    print_stdout(line)
-    sys.stdout.flush()
 
 
 def _build_rejoin_options(

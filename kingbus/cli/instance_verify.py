@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.cli.common.any_member import ClusterConnection
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
@@ -77,10 +77,8 @@ def verify(
 
     if no_cluster and not against:
         raise UsageError("--no-cluster needs --against with the primary")
-    try:
+    with as_usage_error("--tables"):
         patterns = str(TablePatterns.parse(",".join(tables))) if tables else ""
-    except ValueError as error:
-        raise UsageError(f"--tables {error}") from None
     if not no_cluster:
         server = spell_as_recorded(server, admin, token_file, channel)
         against = spell_as_recorded(against, admin, token_file, channel)

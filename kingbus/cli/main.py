@@ -190,7 +190,7 @@ def main() -> None:
     """Run the command line and exit with its code. This is the entry point of the installed `kingbus` program."""
     if isinstance(sys.stdout, io.TextIOWrapper):
         # Flush after each line, because otherwise the output of `kingbus events --follow` would be held back when it is
-        # piped.
+        # piped, and lines on stderr would overtake those on stdout.
         sys.stdout.reconfigure(line_buffering=True)
     resolver.install()
     code = run_cli_command()

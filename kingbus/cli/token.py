@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from kingbus.api_types import CreateToken, TokenData
+from kingbus.api_types import CreateToken
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option
@@ -60,17 +60,13 @@ def _parse_ttl_seconds(ttl: str) -> int:
     return seconds
 
 
-def _print_tokens(tokens: list[TokenData], *, as_json: bool) -> None:
-    show_json(tokens) if as_json else show_table(tokens, _TOKEN_TABLE_COLUMNS)
-
-
 @token_group.command("list")
 def list_tokens(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None, as_json: JsonOutputOption = False
 ) -> None:
     """List the join tokens, without their secrets. Used and expired tokens stay listed for another day."""
     with create_admin_client(admin, token_file) as api:
-        _print_tokens(api.get_tokens(), as_json=as_json)
+        show_table(api.get_tokens(), _TOKEN_TABLE_COLUMNS, as_json=as_json)
 
 
 @token_group.command()
@@ -82,5 +78,5 @@ def revoke(
 ) -> None:
     """Revoke a token. A member that has already joined with it stays."""
     with create_admin_client(admin, token_file) as api:
-        _print_tokens(api.delete_tokens({"id": token}), as_json=as_json)
+        show_table(api.delete_tokens({"id": token}), _TOKEN_TABLE_COLUMNS, as_json=as_json)
     report_change(f"revoked token {token}", as_json=as_json)

@@ -12,7 +12,7 @@ import typer
 
 from kingbus.api_types import ChangeUser, CreateUser, NameUser, NewUserData, UserData
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import (
     create_private_file,
     parse_login_option,
@@ -200,10 +200,8 @@ def _add_tables_and_queries_as(
     from kingbus.inputs.table_patterns import TablePatterns
 
     if tables:
-        try:
+        with as_usage_error("--tables"):
             body["tables"] = list(TablePatterns.parse(",".join(tables)).texts)
-        except ValueError as error:
-            raise UsageError(f"--tables {error}") from None
     if account is not None:
         if not account:
             raise UsageError("--queries-as must name an account at the source")
@@ -325,4 +323,4 @@ def drop(
 
 def _print_users(users: list[UserData], *, as_json: bool) -> None:
     used = {key: text for key, text in _OPTIONAL_USER_COLUMNS.items() if any(u.get(key) for u in users)}
-    show_json(users) if as_json else show_table(users, _USER_TABLE_COLUMNS | used)
+    show_table(users, _USER_TABLE_COLUMNS | used, as_json=as_json)

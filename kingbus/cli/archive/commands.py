@@ -101,7 +101,7 @@ def keys(
 
     store = open_archive_from_options(source, config, key_file)
     uses = count_objects_per_encryption_key(store)
-    show_json(uses) if as_json else show_table(uses, _KEY_COLUMNS)
+    show_table(uses, _KEY_COLUMNS, as_json=as_json)
     if missing := [each["key"] for each in uses if each["state"] == "missing"]:
         raise store.missing_key_error(missing[0])
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import as_usage_error
 from kingbus.cli.common.option_values import require_data_dir_with_key_file
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
@@ -20,7 +20,7 @@ from kingbus.cli.common.options import (
     TokenFileOption,
 )
 from kingbus.cli.common.outcomes import ExitCode
-from kingbus.cli.common.output import print_stderr, report_change, show_json, show_table
+from kingbus.cli.common.output import print_stderr, report_change, show_table
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.gtid_texts import shorten_gtid_sets
 from kingbus.texts import format_count_with_noun
@@ -64,7 +64,7 @@ def export(
                 update(description=name, advance=size)
 
             done = [asdict(each) for each in export_writer.export(source, files, to, progress=progress)]
-    show_json(done) if as_json else show_table(done, _EXPORT_RESULT_COLUMNS)
+    show_table(done, _EXPORT_RESULT_COLUMNS, as_json=as_json)
     report_change(f"exported {format_count_with_noun(len(done), 'file')} to {to}", as_json=as_json)
     for file in files:
         if not file.has_all_events:
@@ -82,10 +82,8 @@ def _parse_gtid_option(text: str) -> GtidSet | None:
 
     if not text:
         return None
-    try:
+    with as_usage_error("--gtid:", MalformedGtidSetError):
         return GtidSet.parse(text)
-    except MalformedGtidSetError as error:
-        raise UsageError(f"--gtid: {error}") from error
 
 
 @contextmanager

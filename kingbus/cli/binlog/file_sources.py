@@ -1,6 +1,6 @@
 """Reads binlog files for an export, from a running node's admin API or from a stopped node's data directory."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
@@ -157,7 +157,7 @@ class DataDirectoryBinlogFiles:
     def read_file_range(self, name: str, offset: int, size_max: int) -> bytes:
         from kingbus.relay.file_content import read_chunk
 
-        chunk = _run_in_trio(lambda: read_chunk(self._relay, name, offset, size_max))
+        chunk = trio.run(read_chunk, self._relay, name, offset, size_max)
         if chunk is None:
             raise ExportError(f"binlog file {name} does not exist here in the data directory")
         return chunk.data
@@ -188,13 +188,6 @@ def _has_unapplied_batch(relays: RelayStateMachine, log: RaftLogStore, channel: 
         if decoded is not None and decoded[0].session and decoded[0].channel == channel:
             return True
     return False
-
-
-def _run_in_trio[T](read: Callable[[], Awaitable[T]]) -> T:
-    async def reading() -> T:
-        return await read()
-
-    return trio.run(reading)
 
 
 def _parse_previous_gtids(name: str, gtids: str | None) -> GtidSet:

@@ -99,4 +99,4 @@ def _print_certificates(
     "revoked", print only the revoked certificates.
     """
     shown = [each for each in found if each[state]]
-    show_json(shown) if as_json else show_table(shown, columns)
+    show_table(shown, columns, as_json=as_json)

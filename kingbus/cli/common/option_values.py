@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.inputs.passwords import PASSWORD_TOO_LONG_MESSAGE, is_password_too_long
 from kingbus.inputs.places import Place
 from kingbus.inputs.units import parse_duration, parse_whole_seconds
@@ -57,10 +57,15 @@ def password(file: Path | None, variable: str, option: str = "--password-file") 
         if text is not None and is_password_too_long(text):
             raise UsageError(f"{variable} {PASSWORD_TOO_LONG_MESSAGE}")
         return text
-    try:
+    with as_usage_error(f"{option}:", SecretError):
         return read_secret_file(file).reveal()
-    except SecretError as error:
-        raise UsageError(f"{option}: {error}") from error
+
+
+def require_password(file: Path | None, variable: str) -> str:
+    """Read a password as `password` does, and raise UsageError if none is given."""
+    if (found := password(file, variable)) is None:
+        raise UsageError(f"a password is needed: --password-file or {variable}")
+    return found
 
 
 def parse_login_option(option: str, login: str) -> str:
@@ -68,10 +73,8 @@ def parse_login_option(option: str, login: str) -> str:
     from kingbus.inputs.logins import LOGINS
     from kingbus.inputs.values import parse_choice
 
-    try:
+    with as_usage_error(option):
         return parse_choice(login, LOGINS)
-    except ValueError as error:
-        raise UsageError(f"{option} {error}") from None
 
 
 def reject_password_in_user_name(option: str, name: str, given: str | None) -> None:
@@ -87,10 +90,8 @@ def read_token_option(token_file: Path | None) -> Secret | None:
     from kingbus.security.login_files import FileSecret
     from kingbus.security.secrets import SecretError, read_token_file
 
-    try:
+    with as_usage_error("--token-file:", SecretError):
         return FileSecret(read_token_file(token_file), token_file) if token_file is not None else None
-    except SecretError as error:
-        raise UsageError(f"--token-file: {error}") from error
 
 
 def parse_time_option(option: str, text: str, zone: tzinfo | None = None) -> datetime:
@@ -105,18 +106,14 @@ def parse_time_option(option: str, text: str, zone: tzinfo | None = None) -> dat
 
 def parse_place_option(option: str, text: str) -> str:
     """Check a FILE:POSITION. Raises UsageError."""
-    try:
+    with as_usage_error(f"{option}:"):
         return str(Place.parse(text))
-    except ValueError as error:
-        raise UsageError(f"{option}: {error}") from None
 
 
 def parse_duration_option(option: str, text: str) -> float:
     """Parse the duration given for an option, such as `--ttl 30d`, into seconds. Raises UsageError."""
-    try:
+    with as_usage_error(f"{option} {text}:"):
         return parse_duration(text)
-    except ValueError as error:
-        raise UsageError(f"{option} {text}: {error}") from None
 
 
 def require_data_dir_with_key_file(key_file: Path | None, data_dir: Path | None) -> None:

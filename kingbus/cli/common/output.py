@@ -28,7 +28,6 @@ def report_change(text: str, *, as_json: bool = False) -> None:
     stdout. Print nothing with --json.
     """
     if not as_json:
-        sys.stdout.flush()
         print_stderr(text)
 
 
@@ -65,8 +64,13 @@ def _format_short_cell(value: object) -> str:
     return escape_to_one_line(shorten_gtid_sets(format_table_cell(value))).replace("\t", "\\t")
 
 
-def show_table(rows: Sequence[Mapping[str, object]], columns: dict[str, str]) -> None:
-    """Print a table, with long GTID sets shortened; `columns` maps each field to its heading."""
+def show_table(rows: Sequence[Mapping[str, object]], columns: dict[str, str], *, as_json: bool = False) -> None:
+    """Print a table, with long GTID sets shortened; `columns` maps each field to its heading. With `as_json`, print
+    the rows as JSON instead.
+    """
+    if as_json:
+        show_json(rows)
+        return
     lines = [list(columns.values())]
     lines += [[_format_short_cell(row.get(field)) for field in columns] for row in rows]
     widths = [max(len(line[i]) for line in lines) for i in range(len(columns))]

@@ -3,7 +3,7 @@
 import re
 from urllib.parse import unquote, urlsplit
 
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.inputs.addresses import SOURCE_PORT, validate_host_name
 
 SERVER_URL_FORMAT_TEXT = "mysql://USER@HOST:PORT or mariadb://USER@HOST:PORT"
@@ -25,10 +25,8 @@ def parse_server_url(text: str, name: str, *, password: str) -> tuple[str, str, 
         host, port = parts.hostname, parts.port
     except ValueError:
         raise UsageError(f"{name} must be {SERVER_URL_FORMAT_TEXT}, with a port up to 65535") from None
-    try:
+    with as_usage_error(f"{name}:"):
         validate_host_name(host or "")
-    except ValueError as error:
-        raise UsageError(f"{name}: {error}") from None
     more = parts.path not in {"", "/"} or parts.query or parts.fragment
     if parts.scheme not in {"mysql", "mariadb"} or not host or not parts.username or more:
         raise UsageError(f"{name} must be {SERVER_URL_FORMAT_TEXT}")

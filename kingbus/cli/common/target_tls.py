@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.trust import (
-    iter_command_and_subcommands,
+    add_options_beside,
     make_value_storing_option_factory,
     read_ca_certificates,
 )
@@ -78,12 +78,7 @@ def add_target_tls_options(command: Any) -> Any:
     """Add --target-tls and --target-tls-ca to every subcommand that logs in to MySQL servers, which is recognized by
     its --target-password-file option.
     """
-    template = typer.main.get_command(_option_template_app)
-    options = [each for each in template.params if hasattr(_current_tls_options, each.name or "")]
-    for each in iter_command_and_subcommands(command):
-        if any("--target-password-file" in p.opts for p in each.params):
-            each.params.extend(options)
-    return command
+    return add_options_beside("--target-password-file", command, typer.main.get_command(_option_template_app).params)
 
 
 def build_database_login_tls_policy() -> LoginPolicy:
@@ -95,10 +90,8 @@ def build_database_login_tls_policy() -> LoginPolicy:
 
     ca = Path(_current_tls_options.target_tls_ca) if _current_tls_options.target_tls_ca else None
     default = "preferred" if ca is None else "verify-ca"
-    try:
+    with as_usage_error("--target-tls"):
         mode = parse_choice(_current_tls_options.target_tls or default, _TARGET_TLS_MODES)
-    except ValueError as error:
-        raise UsageError(f"--target-tls {error}") from None
     if ca is None and mode == "verify-ca":
         raise UsageError(
             "--target-tls verify-ca needs --target-tls-ca, since anybody can get a certificate "

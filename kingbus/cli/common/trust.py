@@ -5,7 +5,7 @@ them.
 """
 
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.existence import path_exists
 
 if TYPE_CHECKING:
@@ -88,19 +88,16 @@ def add_https_options(command: Any) -> Any:
     """Add --ca, --cert and --key to every subcommand that uses the admin API, which is recognized by its --token-file
     option.
     """
-    own = {"ca", "cert", "key"}
-    options = [each for each in typer.main.get_command(_option_template_app).params if each.name in own]
-    for each in iter_command_and_subcommands(command):
-        if any(parameter.name == "token_file" for parameter in each.params):
-            each.params.extend(options)
-    return command
+    return add_options_beside("--token-file", command, typer.main.get_command(_option_template_app).params)
 
 
-def iter_command_and_subcommands(command: Any) -> Iterator[Any]:
-    """Yield a command and all its subcommands."""
-    yield command
+def add_options_beside(option: str, command: Any, options: list[Any]) -> Any:
+    """Add `options` to the command and to all its subcommands, wherever `option` is among their own."""
+    if any(option in each.opts for each in command.params):
+        command.params.extend(options)
     for each in getattr(command, "commands", {}).values():
-        yield from iter_command_and_subcommands(each)
+        add_options_beside(option, each, options)
+    return command
 
 
 def replace_ca_option(file: Path) -> None:
@@ -173,12 +170,10 @@ def read_ca_certificates(file: Path, option: str = "--ca") -> str:
     """Read the CA certificates in a PEM file. Raises UsageError if the file is unusable or outdated."""
     from kingbus.security.certificate_files import CertificateError, read_ca_bundle
 
-    try:
+    with as_usage_error(f"{option}:", CertificateError):
         found = read_ca_bundle(file)
         if problem := found.validity_problem(datetime.now(UTC)):
             raise CertificateError("ca", problem)
-    except CertificateError as error:
-        raise UsageError(f"{option}: {error}") from None
     return found.reencoded_certificates_pem
 
 
@@ -190,12 +185,10 @@ def _read_client_certificate() -> tuple[str, str]:
         if _current_https_values.key is not None:
             raise UsageError("--key: --cert is needed, too")
         return "", ""
-    try:
+    with as_usage_error("--cert:", CertificateError):
         pair = read_certificate_and_key(
             _current_https_values.cert, _current_https_values.key or _current_https_values.cert
         )
         if problem := pair.validity_problem(datetime.now(UTC)):
             raise CertificateError("cert", problem)
-    except CertificateError as error:
-        raise UsageError(f"--cert: {error}") from None
     return pair.certificate_chain_pem.decode("latin-1"), pair.key.decode("latin-1")

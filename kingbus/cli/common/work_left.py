@@ -2,7 +2,6 @@
 step texts that several commands share.
 """
 
-import sys
 from collections.abc import Iterable
 from typing import Final
 
@@ -15,7 +14,6 @@ def print_remaining_steps(steps: Iterable[str]) -> None:
     """Print the manual steps that the operator must still perform after a command, as a numbered list. The list goes to
     stderr, because stdout may carry a table or JSON.
     """
-    sys.stdout.flush()
     for number, step in enumerate(steps, start=1):
         if number == 1:
             print_stderr("Left to do:")

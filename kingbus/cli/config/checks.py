@@ -5,9 +5,11 @@ is writable and the disk is large enough. The checks change nothing.
 import os
 import shutil
 from collections.abc import Iterator
+from concurrent.futures import wait
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from kingbus.background import run_in_daemon_thread
 from kingbus.cli.common.errors import UsageError
 from kingbus.errors import ConfigProblem
 from kingbus.existence import folder_exists
@@ -89,8 +91,6 @@ def find_archive_key_warnings(config: Config, credentials: Credentials) -> Itera
     archive = config.archive
     if archive is None or (archive.location.directory is None and archive.encrypt is None):
         return
-    import trio
-
     from kingbus.archive.errors import ArchiveEncryptionKeyError, ArchiveStorageError
     from kingbus.daemon.startup.archive import create_archive_store
     from kingbus.daemon.startup.options import NodeOptions
@@ -98,13 +98,11 @@ def find_archive_key_warnings(config: Config, credentials: Credentials) -> Itera
     def check() -> None:
         create_archive_store(NodeOptions(config=config, credentials=credentials)).require_needed_encryption_keys()
 
-    async def check_in_time() -> None:
-        with trio.move_on_after(ARCHIVE_CHECK_SECONDS_MAX):
-            return await trio.to_thread.run_sync(check, abandon_on_cancel=True)
-        raise ArchiveStorageError(f"{archive.to} does not answer")
-
+    checked = run_in_daemon_thread(check)
     try:
-        trio.run(check_in_time)
+        if not wait([checked], ARCHIVE_CHECK_SECONDS_MAX).done:
+            raise ArchiveStorageError(f"{archive.to} does not answer")
+        checked.result()
     except ArchiveEncryptionKeyError as error:
         raise UsageError(str(error)) from None
     except ArchiveStorageError as error:

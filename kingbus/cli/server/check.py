@@ -2,14 +2,14 @@
 whether each member serves the newest transaction.
 """
 
-import threading
-import time
+from concurrent.futures import wait
 from pathlib import Path
 from typing import Final, TypedDict
 from urllib.parse import urlsplit
 
 from kingbus.admin.api.client import AdminClient
 from kingbus.api_types import MemberStatusData
+from kingbus.background import run_in_daemon_thread
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import reject_password_in_user_name
 from kingbus.cli.common.output import format_channel_suffix, print_prose, show_table
@@ -92,7 +92,8 @@ def probe_replica_ports_of_all_members(
         if address.is_wildcard:
             address = Address(host=urlsplit(api.url).hostname or "", port=address.port)
         probes[node["name"]] = ListenerProbe(address, login, newest, seconds)
-    _run_probes_in_parallel(list(probes.values()), seconds)
+    # A probe that is still running after that time is abandoned.
+    wait([run_in_daemon_thread(probe.run) for probe in probes.values()], seconds)
 
     rows = [_build_listener_result(member, probes.get(member["name"])) for member in members]
     errors = [f"{row['member']}: {row['failed_step']}: {row['error']}" for row in rows if row["result"] == "failed"]
@@ -125,18 +126,6 @@ def _is_user_bound_to_channel(api: AdminClient, user: str, channel: str) -> bool
     """
     users = api.get_users(channel=channel)
     return any((each["name"], each["channel"]) == (user, channel) for each in users)
-
-
-def _run_probes_in_parallel(probes: list[ListenerProbe], seconds: float) -> None:
-    """Run the connection test for each node in its own daemon thread, and wait up to `seconds` in total. A test that is
-    still running then is abandoned.
-    """
-    deadline = time.monotonic() + seconds
-    threads = [threading.Thread(target=probe.run, daemon=True) for probe in probes]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(max(0.0, deadline - time.monotonic()))
 
 
 def _build_listener_result(member: MemberStatusData, probe: ListenerProbe | None) -> ListenerCheckResult:

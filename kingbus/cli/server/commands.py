@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kingbus.api_types import ReplicaData, StartServer
+from kingbus.api_types import StartServer
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import format_listener_status_fields
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import parse_duration_option, password
+from kingbus.cli.common.option_values import parse_duration_option, require_password
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
@@ -78,7 +78,7 @@ def start(
         raise UsageError("--user needs the name of a user")
     if user is None and (password_file is not None or admin_user is not None):
         raise UsageError("--password-file, --admin-user and --no-admin-user need --user")
-    found = _read_required_password(password_file) if user else ""
+    found = require_password(password_file, "KINGBUS_SERVER_PASSWORD") if user else ""
     with create_admin_client(admin, token_file, asks_others=False) as api:
         if user is None:
             _start_listener(api, {"addr": addr}, channel)
@@ -108,13 +108,6 @@ def _start_listener(api: AdminClient, body: StartServer, channel: str) -> None:
     api.put_binlog_server_start(body, channel=channel)
     suffix = format_channel_suffix(channel)
     print_stdout(f"the node at {api.url} listens on {body['addr']} for replicas{suffix}")
-
-
-def _read_required_password(file: Path | None) -> str:
-    found = password(file, "KINGBUS_SERVER_PASSWORD")
-    if found is None:
-        raise UsageError("a password is needed: --password-file or KINGBUS_SERVER_PASSWORD")
-    return found
 
 
 def _is_cluster_user(api: AdminClient, user: str) -> bool:
@@ -169,7 +162,7 @@ def status(
     show_fields(format_listener_status_fields(reply))
     if replicas := reply["slaves"]:
         print_stdout("")
-        show_replicas(replicas)
+        show_table(replicas, _REPLICA_COLUMNS)
 
 
 @server_group.command()
@@ -201,7 +194,9 @@ def check(
         raise UsageError(f"--timeout must be above 0 and at most 1h, not {timeout}")
     if not user:
         raise UsageError("--user must not be empty")
-    login = build_probe_login(user, _read_required_password(password_file), ca=ca, cert=cert, key=key)
+    login = build_probe_login(
+        user, require_password(password_file, "KINGBUS_SERVER_PASSWORD"), ca=ca, cert=cert, key=key
+    )
     with create_admin_client(admin, token_file) as api:
         report = probe_replica_ports_of_all_members(api, login, channel=channel, seconds=seconds)
     if as_json:
@@ -210,8 +205,3 @@ def check(
         show_report(report)
     if not report["ok"]:
         raise typer.Exit(ExitCode.FAILED)
-
-
-def show_replicas(replicas: list[ReplicaData]) -> None:
-    """Print the attached replicas as a table."""
-    show_table(replicas, _REPLICA_COLUMNS)

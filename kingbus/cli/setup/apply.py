@@ -1,6 +1,5 @@
 """`kingbus setup apply`: shows the plan for a site, asks once, and says what remains."""
 
-import sys
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -95,7 +94,7 @@ def apply(
             stack, site, folder, ca=ca, keys=pending.keys if pending else None, token_file=token_file
         )
         operator = connection.with_source_tls(operator, nodes)
-        work = context.Context(site, nodes, operator, _say, feature, folder, pending, command, excluded)
+        work = context.Context(site, nodes, operator, print_stdout, feature, folder, pending, command, excluded)
         runner.plan(work)
         state, plan = work.state, work.plan
         own = {each.identity for each in state.cluster.records.values()}
@@ -104,9 +103,9 @@ def apply(
             for name in plan.addresses(Action.RETIRE_NODE)
             for e in list_steps_for_replicas(nodes.api, name, moved=own)
         ]
-        _say(*map(complete, _describe(plan, readers)))
+        print_stdout(*map(complete, _describe(plan, readers)))
         if dry_run:
-            _say("The checks have passed, and nothing was changed.")
+            print_stdout("The checks have passed, and nothing was changed.")
             return
         if plan.steps and not yes:
             ask("Go ahead?")
@@ -117,7 +116,7 @@ def apply(
         def store_login(authorities: str = ca) -> Path:
             return read_patiently(nodes, lambda _: connection.store_login(nodes, authorities))
 
-        _say(f"logged in to {nodes.api.url}; stored in {store_login()}")
+        print_stdout(f"logged in to {nodes.api.url}; stored in {store_login()}")
         nodes.on_new_token = store_login
         remaining: list[str] = []
         try:
@@ -129,19 +128,14 @@ def apply(
                 remaining += _list_for_connectors(site, folder, state)
             remaining += [*readers, *plan.reminders]
             is_ready, verdict = goal.await_goal(work)
-            _say("", verdict)
+            print_stdout("", verdict)
         finally:
             show_notes(map(complete, dict.fromkeys(work.notes)), "")
             # Also if the failover is not ready yet, because a repetition no longer knows of the changes.
             if remaining:
-                _say("What remains:", *(line for e in remaining for line in f"  * {complete(e)}".splitlines()))
+                print_stdout("What remains:", *(line for e in remaining for line in f"  * {complete(e)}".splitlines()))
     if not is_ready:
         raise typer.Exit(ExitCode.NOT_EXACT)
-
-
-def _say(*lines: str) -> None:
-    print_stdout(*lines)
-    sys.stdout.flush()
 
 
 def _describe(plan: Plan, readers: list[str]) -> Iterator[str]:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from kingbus.archive.azure_login import choose_login
 from kingbus.archive.errors import ArchiveStorageError
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import password
 from kingbus.cli.common.trust import read_ca_certificates
 from kingbus.config.credentials import S3_ACCESS_KEY_ENV_VARIABLE, S3_SECRET_KEY_ENV_VARIABLE
@@ -30,12 +30,10 @@ from kingbus.procedures.setup.folder.contents import Archive
 
 def parse_archive(to: str | None, endpoint: str, region: str, ca: Path | None) -> Archive | None:
     """Check the options, and read the store's login. Raises UsageError."""
-    try:
+    with as_usage_error("--archive:"):
         location = None if to is None else ArchiveLocation.parse(to)
         if location and not location.text.isprintable():
             raise ValueError("the location has a character that cannot be printed")
-    except ValueError as error:
-        raise UsageError(f"--archive: {error}") from None
     kind = location.kind if location else DIRECTORY
     if region and kind is not S3:
         raise UsageError("--archive-region needs --archive s3://BUCKET/PREFIX")
@@ -44,10 +42,8 @@ def parse_archive(to: str | None, endpoint: str, region: str, ca: Path | None) -
     if location is None or kind is DIRECTORY:
         return Archive(to=location.text) if location else None
     implied, files = {S3: _read_s3_login, AZURE: _read_azure_login, GCS: _read_gcs_login}[kind](os.environ, endpoint)
-    try:
+    with as_usage_error("--archive-endpoint:"):
         endpoint = parse_endpoint(endpoint or implied, kind)
-    except ValueError as error:
-        raise UsageError(f"--archive-endpoint: {error}") from None
     if ca is not None:
         files[bundle.ARCHIVE_CA] = read_ca_certificates(ca, "--archive-ca")
     return Archive(to=location.text, endpoint=endpoint, region=region, files=files)
@@ -79,7 +75,5 @@ def _read_gcs_login(variables: Mapping[str, str], endpoint: str) -> tuple[str, d
         return emulator, {}
     if not (path := variables.get("GOOGLE_APPLICATION_CREDENTIALS")):
         return "", {}
-    try:
+    with as_usage_error(f"GOOGLE_APPLICATION_CREDENTIALS: {path}:", TextFileError):
         return "", {bundle.ARCHIVE_CREDENTIALS: read_normalized_text_file(Path(path), CREDENTIALS_FILE_BYTES_MAX)}
-    except TextFileError as error:
-        raise UsageError(f"GOOGLE_APPLICATION_CREDENTIALS: {path}: {error}") from None

@@ -3,7 +3,7 @@
 import re
 from typing import TYPE_CHECKING
 
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.inputs.values import parse_choice, quote_unless_password
 
 if TYPE_CHECKING:
@@ -18,20 +18,16 @@ def check_host(what: str, host: str) -> None:
 
 
 def parse_until(text: str | None, *steps: str) -> str:
-    try:
+    with as_usage_error("--until"):
         return "" if text is None else parse_choice(text, steps)
-    except ValueError as error:
-        raise UsageError(f"--until {error}") from None
 
 
 def parse_proxy_bind(text: str) -> Address:
     from kingbus.inputs.addresses import SOURCE_PORT, Address
     from kingbus.procedures.setup.folder.templates import PROXY_CHECK_PORT
 
-    try:
+    with as_usage_error("--proxy-bind:"):
         address = Address.parse_user_input(text, port=SOURCE_PORT, listens=True)
-    except ValueError as error:
-        raise UsageError(f"--proxy-bind: {error}") from None
     if not address.port or not re.fullmatch(r"[\w.:-]+", address.host, re.ASCII):
         raise UsageError(f"--proxy-bind: HAProxy cannot listen at {quote_unless_password(text)}")
     if address.port == PROXY_CHECK_PORT:

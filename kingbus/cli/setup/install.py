@@ -2,12 +2,14 @@
 
 import os
 import sys
+from concurrent.futures import wait
 from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from kingbus.background import run_in_daemon_thread
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.errors import ConfigError
@@ -161,8 +163,6 @@ def require_usable_bucket(config: Config) -> None:
     """Raise SetupError if the archive is a bucket that the node could not list, or not write to."""
     if config.archive is None or config.archive.location.directory is not None:
         return
-    import trio
-
     from kingbus.archive.errors import ArchiveStorageError
     from kingbus.archive.write_test import write_test_object
     from kingbus.config.credentials import read_credentials
@@ -182,11 +182,7 @@ def require_usable_bucket(config: Config) -> None:
         except ArchiveStorageError as error:
             raise SetupError(f"this machine cannot {verb} the archive: {error.explain()}") from None
 
-    async def use_in_time() -> None:
-        with trio.fail_after(_BUCKET_SECONDS_MAX):
-            await trio.to_thread.run_sync(use_bucket, abandon_on_cancel=True)
-
-    try:
-        trio.run(use_in_time)
-    except trio.TooSlowError:
-        raise SetupError(f"the archive {config.archive.to} does not answer") from None
+    used = run_in_daemon_thread(use_bucket)
+    if not wait([used], _BUCKET_SECONDS_MAX).done:
+        raise SetupError(f"the archive {config.archive.to} does not answer")
+    used.result()

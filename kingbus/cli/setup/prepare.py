@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import parse_login_option
 from kingbus.cli.common.output import print_stdout
 from kingbus.cli.common.trust import read_ca_certificates
@@ -109,10 +109,8 @@ def prepare(
     hosts = [] if nodes is None else _parse_nodes(nodes)
     resolver.note_site("folder", [*map(str, addresses), *hosts])
     store = parse_archive(archive, archive_endpoint, archive_region, archive_ca)
-    try:
+    with as_usage_error("--reserve:"):
         size = None if reserve is None else parse_size(reserve, bare_unit=1 << 30)
-    except ValueError as error:
-        raise UsageError(f"--reserve: {error}") from None
     bind = None if proxy_bind is None else parse_proxy_bind(proxy_bind)
     is_relay_only = parse_until(until, "relay", "failover") == "relay"
     tokens = _parse_login(login, aws_region or "", addresses, is_relay_only=is_relay_only)

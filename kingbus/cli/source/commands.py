@@ -5,7 +5,7 @@ binlog the cluster relays.
 from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, cast
+from typing import Annotated, cast
 
 import typer
 
@@ -15,7 +15,7 @@ from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import format_source_status_fields
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import password
+from kingbus.cli.common.option_values import require_password
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
@@ -57,9 +57,6 @@ from kingbus.inputs.places import looks_like_place
 from kingbus.inputs.values import parse_comma_separated_list
 from kingbus.procedures.shared.next_source import API_REQUEST_SECONDS_MAX
 from kingbus.texts import add_channel_option_to_commands
-
-if TYPE_CHECKING:
-    pass
 
 source_group = typer.Typer(
     name="source",
@@ -178,9 +175,7 @@ def change_password(
     The new password is in --password-file or KINGBUS_SOURCE_PASSWORD. It is tested first, and pulling is not
     interrupted.
     """
-    found = password(password_file, "KINGBUS_SOURCE_PASSWORD")
-    if found is None:
-        raise UsageError("a password is needed: --password-file or KINGBUS_SOURCE_PASSWORD")
+    found = require_password(password_file, "KINGBUS_SOURCE_PASSWORD")
     with create_admin_client(admin, token_file) as api:
         api.put_binlog_syncer_password({"mysql_password": found}, channel=channel)
     print_stdout(f"stored the new password for the source{format_channel_suffix(channel)}")

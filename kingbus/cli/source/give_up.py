@@ -10,7 +10,7 @@ import typer
 from kingbus.cli.binlog.commands import add_rows
 from kingbus.cli.binlog.event_rows import format_decoded_rows
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.gtid_features import require_gtids
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
 from kingbus.cli.common.outcomes import ask
@@ -82,10 +82,8 @@ def _rewrite_gtids_for_binlog_search(text: str) -> str:
     from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
     from kingbus.binlog.mariadb_gtid import parse_gtid
 
-    try:
+    with as_usage_error("SET:", MalformedGtidSetError):
         gtids = GtidSet.parse(text)
-    except MalformedGtidSetError as error:
-        raise UsageError(f"SET: {error}") from error
     if not gtids:
         raise UsageError("SET is empty", hint="kingbus source status names the GTID set that the source lacks")
     return ",".join(

@@ -4,7 +4,6 @@ source dies.
 
 import gc
 import os
-import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -97,7 +96,6 @@ def guard(
     def report(line: str) -> None:
         text = add_channel_option_to_commands(line, channel)
         print_prose(f"{time.strftime('%FT%TZ', time.gmtime())} {text}", whole="kingbus source candidates --json")
-        sys.stdout.flush()
 
     texts = [*(candidate or ()), *(more or ())]
     named = [each for text in texts for each in parse_comma_separated_list(text) or [text]]

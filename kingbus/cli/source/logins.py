@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import password, reject_password_in_user_name
 from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.target_tls import build_database_login_tls_policy
@@ -118,10 +118,8 @@ def read_replica_user_credentials(user: str) -> tuple[str, Secret] | None:
 def parse_address_option(option: str, text: str) -> Address:
     from kingbus.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address
 
-    try:
+    with as_usage_error(f"{option}:"):
         return Address.parse_user_input(text, port=DEFAULT_LISTENER_PORT if option == "--listener" else SOURCE_PORT)
-    except ValueError as error:
-        raise UsageError(f"{option}: {error}") from None
 
 
 def spell_as_recorded(server: str, admin: str, token_file: Path | None, channel: str) -> str:
@@ -168,5 +166,4 @@ def run_hook(command: str, address: str) -> int:
 
     new = Address.parse(address)
     environment = {**os.environ, "NEW_SOURCE_HOST": new.host, "NEW_SOURCE_PORT": str(new.port)}
-    sys.stdout.flush()
     return subprocess.call(command, shell=True, env=environment, stdout=2)  # noqa: S602

@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
 from kingbus.cli.common.output import print_stdout
@@ -25,10 +25,8 @@ def maintenance(
     """Suspend automatic failover and all other changes to the database servers by guards, for example during a planned
     restart.
     """
-    try:
+    with as_usage_error(f"{switch}:"):
         is_on = parse_choice(switch, ("on", "off")) == "on"
-    except ValueError as error:
-        raise UsageError(f"{switch}: {error}") from None
     seconds = math.ceil(parse_duration_option("--for", duration or "1h")) if is_on else 0
     if duration is not None and not seconds:
         raise UsageError("--for needs `on`, and a duration above zero")

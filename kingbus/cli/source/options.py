@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import password
 from kingbus.inputs.logins import AWS_IAM_LOGIN, choose_aws_region
 from kingbus.inputs.values import SOURCE_REPLICATION_MODES, parse_choice
@@ -49,15 +49,11 @@ def read_source_password(login: str | None, file: Path | None) -> str | None:
 
 def check_aws_region_option(region: str, host: str = "") -> None:
     """Raise UsageError if --aws-region is no region's name, or not that of `host`."""
-    try:
+    with as_usage_error("--aws-region"):
         choose_aws_region(region, host)
-    except ValueError as error:
-        raise UsageError(f"--aws-region {error}") from None
 
 
 def parse_mode_option(mode: str) -> str:
     """Return the value of --mode. Raises UsageError."""
-    try:
+    with as_usage_error("--mode"):
         return parse_choice(mode, SOURCE_REPLICATION_MODES)
-    except ValueError as error:
-        raise UsageError(f"--mode {error}") from None

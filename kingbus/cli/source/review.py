@@ -6,7 +6,7 @@ from typing import Annotated, Literal, cast
 import typer
 
 from kingbus.cli.common.any_member import ClusterConnection
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import format_channel_suffix, print_stdout
@@ -40,10 +40,8 @@ def review(
     if (user is None) == (not accept):
         raise UsageError("give either --as or --accept", hint="kingbus status")
     if user is None:
-        try:
+        with as_usage_error("--accept:"):
             kind = cast("Literal['commits', 'events', 'settings', 'accounts']", parse_choice(accept, _KINDS))
-        except ValueError as error:
-            raise UsageError(f"--accept: {error}") from None
         with working(channel) as stack:
             ClusterConnection(stack, admin, token_file).api.delete_binlog_syncer_review({"kind": kind}, channel=channel)
         print_stdout(f"the status no longer reports a promotion's {kind}{format_channel_suffix(channel)}")

@@ -1,6 +1,5 @@
 """`kingbus source rejoin`, `fence`, `call-off` and `semi-sync`: commands that change the database servers."""
 
-import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -9,7 +8,7 @@ from typing import Annotated
 import typer
 
 from kingbus.cli.common.any_member import ClusterConnection, LazyClusterConnection
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
@@ -151,10 +150,8 @@ def semi_sync(
     from kingbus.procedures.semi_sync import enable_semi_sync_replication
     from kingbus.procedures.semi_sync_off import disable_semi_sync_replication
 
-    try:
+    with as_usage_error("semi-sync"):
         is_on = parse_choice(state, ("on", "off")) == "on"
-    except ValueError as error:
-        raise UsageError(f"semi-sync {error}") from None
     if is_on and server:
         raise UsageError("semi-sync is switched on at the relay's current source, so give no server address with `on`")
     address = server if server[:1] in {"", "/"} else str(parse_address_option("HOST:PORT", server))
@@ -187,11 +184,9 @@ def working(channel: str) -> Iterator[ExitStack]:
         with ExitStack() as stack, interruptible():
             yield stack
     except ReseedRequiredError as error:
-        sys.stdout.flush()
         print_stderr(f"kingbus: {error}. To rebuild it:")
         print_stderr(f"  {add_channel_option_to_commands(error.hint, channel)}")
         raise typer.Exit(ExitCode.FAILED) from error
     except KingbusError as error:
-        sys.stdout.flush()
         error.hint = add_channel_option_to_commands(error.hint, channel)
         raise

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from pydantic import ValidationError
 
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.config.file import load_config_or_print_problems
@@ -39,10 +39,8 @@ def restore_archive_to_data_dir(
     config = copy_config_with_archive_location(configured, source)
     if data_dir is not None:
         config = config.model_copy(update={"data_dir": data_dir})
-    try:
+    with as_usage_error(f"{file}:", ConfigError):
         options = options_of(config)
-    except ConfigError as error:
-        raise UsageError(f"{file}: {error}") from None
     found = plan_restore_from_archive(
         options, first=first_file, last=last_file, takes_over=takes_over, report=print_stderr
     )
