@@ -46,7 +46,7 @@ def read_accounts(catalog: Catalog) -> Objects:
         # Such accounts are created at each server separately, so the same password has another hash at each.
         is_local = row["plugin"] in _SALTED_PLUGINS and "Y" in (row["repl_client_priv"], row["repl_slave_priv"])
         found[_account(row)] = {name: row[name] for name in _ACCOUNT_COLUMNS if name in row} | {
-            "password hash": bool(secret) if is_local else secret,
+            "password hash": True if is_local and secret else secret,
             "plugin": "" if is_open else row["plugin"],
             "attributes": json.loads(row.get("user_attributes") or "{}"),
         }
