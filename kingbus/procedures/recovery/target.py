@@ -88,7 +88,7 @@ class RestoredServer:
             policy=policy,
             login_seconds=LOGIN_SECONDS_MAX,
             seconds=STATEMENT_SECONDS_MAX,
-            after_login=self._reacquire_lock_after_reconnect,
+            after_login=self._prepare_session,
         )
         self._read_seconds = STATEMENT_SECONDS_MAX
         self._is_claimed = False
@@ -198,7 +198,11 @@ class RestoredServer:
             if held == 1 or owner:
                 return 0 if held == 1 else int(owner)
 
-    def _reacquire_lock_after_reconnect(self) -> None:
+    def _prepare_session(self) -> None:
+        # Reading definitions opens MEMORY tables, for which MariaDB would log a transaction of its own. The run after a
+        # refusal could not explain that GTID. An account without the privilege is then told of --discard-gtids.
+        if self._client.get_sql_dialect().is_mariadb:
+            self._client.run_first_accepted_statement("SET sql_log_bin = 0")
         if self._is_claimed and self._take_recovery_lock_or_get_holder():
             self.close()
             raise ServerConnectionLostError(f"{self.address} has not closed the previous connection yet")
