@@ -76,7 +76,7 @@ class AllChannelsView:
 
     def default_channel_files_in_use(self) -> Iterator[str]:
         """Return the binlog files that the default channel's replicas are reading."""
-        return (file for _, file in self._channels().default.server.iter_replica_files())
+        return (file for _, file in self._channels().default.server.connections.iter_replica_files())
 
     def replica_uuids_and_hosts(self) -> Iterator[tuple[str, str]]:
         """Yield the UUID and host of every connected replica."""
@@ -98,7 +98,7 @@ class AllChannelsView:
         previous call.
         """
         for channel in self.list_channels():
-            for each in channel.server.pop_replica_disconnects():
+            for each in channel.server.connections.pop_replica_disconnects():
                 yield channel.number, each
 
     # --- actions --------------------------------------------------------------------------------

@@ -35,12 +35,10 @@ class MySQLError(KingbusError):
     message.
     """
 
-    def __init__(
-        self, code: int, sqlstate: str, message: str, *, hint: str = "", stop: DumpStopReason | None = None
-    ) -> None:
+    def __init__(self, code: int, sqlstate: str, message: str, *, stop: DumpStopReason | None = None) -> None:
         assert len(sqlstate) == 5, sqlstate
         assert 0 < code <= 0xFFFF, code
-        super().__init__(message, hint=hint)
+        super().__init__(message)
         self.code = code
         self.sqlstate = sqlstate
         self.message = message

@@ -64,11 +64,6 @@ class PacketReader:
         """The number of received bytes that are not part of a complete payload yet."""
         return len(self._buffer) + self._parts_size
 
-    @property
-    def has_partial_packet(self) -> bool:
-        """Whether the buffer holds received bytes that `next_packet` has not yet returned as a complete payload."""
-        return bool(self._buffer or self._parts)
-
     def next_packet(self) -> Packet | None:
         """Return the next complete MySQL payload, or None if it has not fully arrived.
 

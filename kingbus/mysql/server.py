@@ -501,12 +501,11 @@ class ServerConnection:
 
     # The following methods encode the responses to a client's commands.
 
-    def build_ok_response(self, *, warnings: int = 0, info: str = "") -> bytes:
+    def build_ok_response(self, *, warnings: int = 0) -> bytes:
         """Return an encoded OK packet as the response to the client's current command. `warnings` is the number of rows
         that SHOW WARNINGS would return.
         """
-        ok = encode_ok_packet(status=self.status, warnings=warnings, info=info)
-        return self._frame_response_packets([ok])
+        return self._frame_response_packets([encode_ok_packet(status=self.status, warnings=warnings)])
 
     def send_eof(self) -> bytes:
         """Return an encoded EOF packet as the response to the client's current command, which

@@ -246,9 +246,7 @@ class ConnectionRegistry:
         connection = Connection(
             thread_id=self._last_thread_id, host=host, port=port, connected_at=now, command_started_at=now
         )
-        self._connections[connection.thread_id] = connection
-        if self._empty.is_set():
-            self._empty = trio.Event()
+        self.adopt_connection(connection)
         return connection
 
     def adopt_connection(self, connection: Connection) -> bool:

@@ -6,6 +6,7 @@ It is only good for looking a row up.
 
 from kingbus.rows.definitions import ColumnDefinition
 from kingbus.rows.sessions import FLOAT_MINUS_ZERO
+from kingbus.texts import quote_sql_identifier
 
 
 class ExactlyComparableColumn:
@@ -15,7 +16,7 @@ class ExactlyComparableColumn:
 
     def __init__(self, defined: ColumnDefinition) -> None:
         self.name = defined.name
-        self.quoted = "`" + defined.name.replace("`", "``") + "`"
+        self.quoted = quote_sql_identifier(defined.name)
         self.is_generated = defined.is_generated
         self.is_nullable = defined.is_nullable
         self.updates_itself = defined.has_on_update_clause

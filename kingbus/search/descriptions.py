@@ -88,10 +88,8 @@ class TransactionSummary:
     matches a search.
     """
 
-    def __init__(self, tables: TableMapCache, criteria: SearchCriteria, *, counts: bool = True) -> None:
-        """Start summarizing one binlog transaction for a search with these `criteria`. With `counts=False`, changed
-        rows are not counted, which is faster.
-        """
+    def __init__(self, tables: TableMapCache, criteria: SearchCriteria) -> None:
+        """Start summarizing one binlog transaction for a search with these `criteria`."""
         self.changes: dict[tuple[QualifiedTableName, str], int] = {}
         """The number of changed rows by table and kind. A statement with an unknown number of rows counts as 0."""
         self.kinds: dict[str, int] = {}
@@ -101,7 +99,7 @@ class TransactionSummary:
         self.connection = CONNECTION_ID_NOT_LOGGED
         self.xid = ""
         """The XID if this binlog transaction is the PREPARE phase of an XA transaction, and otherwise ""."""
-        self.is_counted = counts
+        self.is_counted = True
         self._says_text = not criteria.text
         self._is_unreadable = self._has_unknown_tables = self._has_cut_text = False
         self._criteria = criteria

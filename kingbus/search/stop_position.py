@@ -70,18 +70,15 @@ class RecoveryEndAtTime:
 
 
 async def find_recovery_stop_position(
-    log: ReadableBinlog, *, before: GtidSet | None = None, after: GtidSet | None = None, until: float | None = None
+    log: ReadableBinlog, *, before: GtidSet | None = None, after: GtidSet | None = None
 ) -> BinlogStopPosition:
-    """Find the binlog position at which a point-in-time recovery must stop: just before the GTID `before`, just after
-    the GTID `after`, or at the Unix time `until`.
+    """Find the binlog position at which a point-in-time recovery must stop: just before the GTID `before`, or just
+    after the GTID `after`.
 
-    Give exactly one of the three; MariaDB's `0-1-9` means that transaction alone. With `until`, the recovery stops
-    before the first transaction that may have been committed later. Raises RecoveryStopPointNotFoundError,
+    Give exactly one of the two; MariaDB's `0-1-9` means that transaction alone. Raises RecoveryStopPointNotFoundError,
     PurgedWhileReadingError and SnapshotInstallingError.
     """
-    assert sum(each is not None for each in (before, after, until)) == 1
-    if until is not None:
-        return (await find_end_at_time(log, until)).end
+    assert (before is None) != (after is None)
     end: BinlogStopPosition | None = None
     with log.guard_long_read():
         search = _RecoveryStopPositionSearch(log)
@@ -115,7 +112,8 @@ def _check_gtid_is_highest_in_domain(end: BinlogStopPosition) -> None:
 async def find_end_at_time(
     log: ReadableBinlog, until: float, *, received_until: float | None = None
 ) -> RecoveryEndAtTime:
-    """Find the binlog position at which a point-in-time recovery to the Unix time `until` must stop.
+    """Find the binlog position at which a point-in-time recovery to the Unix time `until` must stop: before the first
+    transaction that may have been committed later.
 
     `received_until` is the last time at which the relay had received everything from the source, if known. Determine
     that time before this call, because transactions that arrive later may have been committed earlier. Raises

@@ -10,7 +10,7 @@ from kingbus.binlog.checksum import CRC_BYTES
 from kingbus.binlog.event_types import MARIADB_EVENT_TYPE_COUNT_MIN
 from kingbus.binlog.header import EVENT_HEADER_BYTES, FIRST_EVENT_POSITION
 from kingbus.pb.record_pb2 import FileRow, Gap
-from kingbus.relay.served_rows import ReadOnlyChannelState, decode_cached_gtid_set
+from kingbus.relay.served_rows import ReadableBinlog, ReadOnlyChannelState, decode_cached_gtid_set
 from kingbus.state.contents import may_repeat_received_transactions
 
 SKIP_SECONDS_MAX: Final = 20.0
@@ -54,3 +54,8 @@ def may_yet_skip_start(file: FileRow, state: ReadOnlyChannelState, now: float) -
         return False
     has_no_transaction = state.executed == decode_cached_gtid_set(state.previous_gtids(file))
     return has_no_transaction and may_repeat_received_transactions(file)
+
+
+async def read_description(log: ReadableBinlog, file: FileRow) -> bytes:
+    """Return the file's FORMAT_DESCRIPTION event. Raises PurgedWhileReadingError."""
+    return file.description or bytes((await log.read_start(file)).event(0))

@@ -7,7 +7,6 @@ This module does no I/O.
 """
 
 from bisect import bisect_left
-from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 
@@ -15,11 +14,15 @@ from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import (
     GTID_SEQUENCE_NUMBER_MAX,
     MariadbGtidPosition,
-    is_mariadb_domain_server_key,
     make_domain_server_key,
     split_domain_server_key,
 )
-from kingbus.binlog.mariadb_order import domains_past_position, mariadb_position_at_end, rewind_before_lost_gtids
+from kingbus.binlog.mariadb_order import (
+    domains_past_position,
+    last_sequence_by_server,
+    mariadb_position_at_end,
+    rewind_before_lost_gtids,
+)
 from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import FileRow
@@ -172,28 +175,17 @@ def _has_domain_reached_until_gtid(until: MariadbGtidPosition | None, domain: in
     return executed.contains_gtid(make_domain_server_key(domain, server), "", sequence)
 
 
-def error_for_new_domain(domain: int, had: tuple[int, int], ends: Mapping[int, int]) -> MySQLError | None:
+def error_for_new_domain(domain: int, had: tuple[int, int], executed: GtidSet) -> MySQLError | None:
     """Check a connected MariaDB replica when the first transaction of a replication `domain` reaches the relay. Return
     an error if the replica's GTID in that domain is not in the relay's binlog, and otherwise None.
 
-    `had` is the server id and sequence number of that GTID. `ends` maps each server id to its last sequence number in
-    the binlog.
+    `had` is the server id and sequence number of that GTID. `executed` is the GTID set of the binlog.
     """
     server, sequence = had
-    if ends.get(server, 0) >= sequence:
+    ends = last_sequence_by_server(executed)
+    if ends.get(make_domain_server_key(domain, server), 0) >= sequence:
         return None
     gtid = f"{domain}-{server}-{sequence}"
-    if max(ends.values(), default=0) >= sequence:
+    if any(split_domain_server_key(key)[0] == domain and end >= sequence for key, end in ends.items()):
         return errors.mariadb_diverged_error(gtid)
     return errors.mariadb_gtid_not_in_log_error(gtid)
-
-
-def last_sequence_by_server(domain: int, executed: GtidSet) -> dict[int, int]:
-    """Return, for each server id, the last sequence number that the GTID set `executed` has in the MariaDB replication
-    `domain`.
-    """
-    ends: dict[int, int] = {}
-    for uuid, _, _, last in executed.runs():
-        if is_mariadb_domain_server_key(uuid) and split_domain_server_key(uuid)[0] == domain:
-            ends[split_domain_server_key(uuid)[1]] = last
-    return ends

@@ -17,7 +17,7 @@ from kingbus.relay.served_rows import (
     ReadOnlyChannelState,
     decode_cached_gtid_set,
 )
-from kingbus.replicas.dump.file_heads import is_in_head
+from kingbus.replicas.dump.file_heads import is_in_head, read_description
 from kingbus.replicas.dump.namesakes import Namesake
 from kingbus.replicas.dump.request import DumpRefusedError, LookAtSource, refused
 from kingbus.replicas.dump.start import DumpStartPosition
@@ -83,7 +83,7 @@ async def _has_same_meaning(log: ReadableBinlog, begin: DumpStartPosition, sight
     if state.files[-1].epoch > len(state.source_uuids):
         # A former source has taken over again, and this may be the very file that it sent before.
         with suppress(PurgedWhileReadingError):
-            header = EventHeader.decode(file.description or bytes((await log.read_start(file)).event(0)))
+            header = EventHeader.decode(await read_description(log, file))
             return sight.origin == (header.timestamp, header.server_id)
     return False
 

@@ -15,6 +15,7 @@ from kingbus.mysql import errors
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.record_pb2 import BatchRow, FileRow
 from kingbus.relay.served_rows import PurgedWhileReadingError, ReadableBinlog, decode_cached_gtid_set
+from kingbus.replicas.dump.file_heads import read_description
 from kingbus.replicas.dump.request import DumpRequest
 from kingbus.sql.replica_status import ReplicaStatusValues
 
@@ -51,13 +52,10 @@ async def _read_file_writer_server_id(relay: ReadableBinlog, file: FileRow) -> i
     """Return the server id in the binlog file's FORMAT_DESCRIPTION event, which identifies the server that wrote the
     file. Return 0 if the file was just purged.
     """
-    description: bytes | memoryview = file.description
-    if not description:
-        try:
-            description = (await relay.read_start(file)).event(0)
-        except PurgedWhileReadingError:
-            return 0
-    return EventHeader.decode(description).server_id
+    try:
+        return EventHeader.decode(await read_description(relay, file)).server_id
+    except PurgedWhileReadingError:
+        return 0
 
 
 def would_skip_same_server_id_events(row: BatchRow, request: DumpRequest, *, is_new: bool) -> bool:

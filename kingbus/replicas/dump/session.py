@@ -49,7 +49,7 @@ from kingbus.replicas.dump.made_events import (
     StoredPacketRange,
     rewrite_rotate_file_name,
 )
-from kingbus.replicas.dump.mariadb_start import error_for_new_domain, last_sequence_by_server
+from kingbus.replicas.dump.mariadb_start import error_for_new_domain
 from kingbus.replicas.dump.next_packets import NewlyCommittedPackets, SharedPackets
 from kingbus.replicas.dump.reader_memory import ReaderMemory
 from kingbus.replicas.dump.readers_log import ReadersLog
@@ -388,8 +388,7 @@ class DumpSession:
         self._drop_restored_gtids(state)
         if domain not in self._unknown_domains:
             return
-        ends = last_sequence_by_server(domain, state.executed)
-        refusal = error_for_new_domain(domain, self._unknown_domains.pop(domain), ends)
+        refusal = error_for_new_domain(domain, self._unknown_domains.pop(domain), state.executed)
         if refusal is not None:
             raise refused(refusal)
 

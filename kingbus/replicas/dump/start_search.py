@@ -26,6 +26,7 @@ from kingbus.pb.command_pb2 import AheadReader
 from kingbus.pb.record_pb2 import FileRow
 from kingbus.relay.served_rows import ReadableBinlog
 from kingbus.replicas.dump.ahead_gate import AheadReaderGate
+from kingbus.replicas.dump.file_heads import read_description
 from kingbus.replicas.dump.head_start import CLOCK_TOLERANCE_SECONDS, AheadReplicaTracker, GtidArrivalForecast
 from kingbus.replicas.dump.late_arrivals import find_transaction
 from kingbus.replicas.dump.output import DumpOutput, DumpSink
@@ -267,15 +268,12 @@ class DumpStartFinder:
             return
         if not self._is_held:
             request, file = self._request, self._relay.state.files[-1]
-            description = await self._read_description(file)
+            description = await read_description(self._relay, file)
             name = request.file_name or request.get_shown_name(file)
             position = request.position if request.file_name else FIRST_EVENT_POSITION
             self._out.add(self.session.build_events_for_waiting_client(name, position, file, description))
             self._is_held = True
         await self._out.send([self.session.build_heartbeat_event()] if self.session.can_send_heartbeat else [])
-
-    async def _read_description(self, file: FileRow) -> bytes:
-        return file.description or bytes((await self._relay.read_start(file)).event(0))
 
     async def _check_arrived_gtids_match_replica(self, begin: DumpStartPosition) -> None:
         """After a replica has waited for the relay to catch up with it, raise DumpRefusedError if the newly arrived
@@ -309,7 +307,7 @@ class DumpStartFinder:
             head_start.record_source_clock(await self._wait_for_source_report() or self._own_clock)
         if extra and found and not found.is_empty:
             # Only a server's first file after its start has a time in this field.
-            follows_restart = bool(FormatDescription.decode(await self._read_description(found.file)).created)
+            follows_restart = bool(FormatDescription.decode(await read_description(self._relay, found.file)).created)
             if head_start.is_rewritten(extra, found.file, written, self._relay.state, follows_restart=follows_restart):
                 await self._remember_refusal(AheadReader(lacking=extra.encode(), is_diverged=True))
                 raise refused(errors.replica_diverged_error(what))

@@ -14,6 +14,7 @@ from kingbus.mysql.errors import MySQLError, evaluation_step_limit_error
 from kingbus.mysql.resultset import CellValue
 from kingbus.sql.routes import RELAY_BINLOG_VARIABLES, first_three_keywords
 from kingbus.sql.tokens import STATEMENT_CHARS_MAX, Token, TokenKind, tokenize_sql
+from kingbus.texts import quote_sql_identifier
 
 _EDITED_VARIABLES: Final = RELAY_BINLOG_VARIABLES | {"gtid_executed"}
 _KEYWORDS_TRIGGERING_REWRITE: Final = (*_EDITED_VARIABLES, "user_privileges", "binlog_gtid_pos")
@@ -161,7 +162,7 @@ def _iter_column_alias_edits(
     for first, last in _iter_select_item_token_ranges(tokens):
         start, end = tokens[first].start, tokens[last].end
         if any(start <= at < end for at, _, _ in edits) and not _is_column_alias(tokens, last):
-            yield end, end, "AS `{}`".format(sql[start:end][:255].replace("`", "``"))
+            yield end, end, f"AS {quote_sql_identifier(sql[start:end][:255])}"
 
 
 def _iter_select_item_token_ranges(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:

@@ -36,7 +36,6 @@ from kingbus.replicas.server.client import MySQLClientHandler
 from kingbus.replicas.server.client_wire import FINAL_PACKET_SEND_SECONDS_MAX
 from kingbus.replicas.server.context import BinlogDumpRunner
 from kingbus.replicas.server.session_rights import error_if_dump_not_allowed, pass_table_list_to_dump
-from kingbus.retention.departures import ReplicaDisconnect
 from kingbus.security.revocations import RevokedClientCertificates
 from kingbus.sql.queries import ServerProperties
 
@@ -293,22 +292,6 @@ class BinlogServer:
         login, so that stopping this listener still closes it.
         """
         self._handed_over.add(connection)
-
-    def end_dumps_in_purged_files(self, is_held: Callable[[str], bool]) -> None:
-        """Disconnect replicas that are stalled in a purged binlog file, because they keep its disk space in use.
-        `is_held` returns whether a file is still stored.
-        """
-        self.connections.end_dumps_in_purged_files(is_held)
-
-    def iter_replica_files(self) -> Iterator[tuple[str, str]]:
-        """Yield the UUID of each connected replica and the binlog file that it is reading."""
-        return self.connections.iter_replica_files()
-
-    def pop_replica_disconnects(self) -> list[ReplicaDisconnect]:
-        """Return and forget the records of the replicas that were disconnected or refused since the last call. Only the
-        latest record of each replica is included.
-        """
-        return self.connections.pop_replica_disconnects()
 
     def replicas(self) -> Collection[ReplicaStatus]:
         """Return the position, lag and connection details of each replica that is currently receiving the binlog."""

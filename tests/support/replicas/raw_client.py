@@ -86,7 +86,7 @@ class RawClient:
         while (packet := self.reader.next_packet()) is None:
             data = await self.stream.receive_some(1 << 16)
             if not data:
-                assert not self.reader.has_partial_packet, "the stream ends inside a packet"
+                assert not self.reader.buffered_byte_count, "the stream ends inside a packet"
                 return None
             self.reader.feed(data)
         return packet

@@ -18,7 +18,7 @@ from kingbus.recovery.plan import plan_recovery
 from kingbus.relay.check import verify_state_against_raft_log
 from kingbus.search.limits import SearchWarningCode, join_search_warnings, read_search_warning_codes, warnings_as_json
 from kingbus.search.question import SearchRequest, build_uncovered_range_warnings
-from kingbus.search.stop_position import RecoveryStopPointNotFoundError, find_recovery_stop_position
+from kingbus.search.stop_position import RecoveryStopPointNotFoundError, find_end_at_time, find_recovery_stop_position
 from kingbus.search.whole_log import open_log_with_archive
 from kingbus.state.command import encode_command
 from tests.support.archive.restore import Restored, planned
@@ -182,9 +182,10 @@ async def test_search_and_recovery_report_the_gtids_of_an_accepted_gap_as_missin
     if purged:
         archive.purge(purged)
 
-    async def missing(backup: str, **end: object) -> GtidSet:
+    async def missing(backup: str, until: float = 0, **end: object) -> GtidSet:
         log = await open_log_with_archive(node.relay, archive.archiver)
-        return plan_recovery(log.state, gtids(backup), await find_recovery_stop_position(log, **end)).missing
+        stop = (await find_end_at_time(log, until)).end if until else await find_recovery_stop_position(log, **end)
+        return plan_recovery(log.state, gtids(backup), stop).missing
 
     assert not await missing("a:1", after=gtids("a:4"))
     assert not await missing("a:1", until=START + 3.5)

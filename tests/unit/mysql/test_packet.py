@@ -37,7 +37,7 @@ def test_packet_reader_returns_the_same_payloads_however_the_input_is_split(
         got.extend(packets_of(data[start:end], reader))
 
     assert payloads == [packet.payload for packet in got]
-    assert not reader.has_partial_packet
+    assert not reader.buffered_byte_count
 
 
 @pytest.mark.parametrize(

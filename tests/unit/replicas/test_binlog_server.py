@@ -668,7 +668,9 @@ async def test_a_dump_with_an_invalid_or_unusable_gtid_set_is_refused_at_once(
             assert (await client.error()).code == code
             assert await client.packet() is None
         assert server.dumper.requests == []
-        assert [each.refusal for each in server.pop_replica_disconnects()] == (["other"] if code == 1236 else [])
+        assert [each.refusal for each in server.connections.pop_replica_disconnects()] == (
+            ["other"] if code == 1236 else []
+        )
 
 
 @pytest.mark.parametrize(
@@ -687,7 +689,9 @@ async def test_a_failed_dump_affects_only_its_replica(failure: Exception, code: 
         assert "defect" not in error.message
         assert await client.packet() is None
         assert await other.execute("SET @a = 1") == OK
-        assert [each.refusal for each in server.pop_replica_disconnects()] == ["other" if code == 1236 else ""]
+        assert [each.refusal for each in server.connections.pop_replica_disconnects()] == [
+            "other" if code == 1236 else ""
+        ]
 
 
 async def test_client_disconnect_ends_its_dump_immediately() -> None:
@@ -786,20 +790,20 @@ async def test_dump_stalled_in_a_purged_binlog_is_ended_with_an_error(
     async with serving() as server, await replica(server) as client:
         await begin_dump(client)
         await until(lambda: server.replicas()[0].file == "binlog.000003")
-        server.end_dumps_in_purged_files(lambda name: name == "binlog.000003")
-        server.end_dumps_in_purged_files(lambda _: False)
+        server.connections.end_dumps_in_purged_files(lambda name: name == "binlog.000003")
+        server.connections.end_dumps_in_purged_files(lambda _: False)
         assert len(server.replicas()) == 1
         (connection,) = server.connections
         connection.dump.progress.bytes_sent += 1
-        server.end_dumps_in_purged_files(lambda _: False)
-        server.end_dumps_in_purged_files(lambda name: name == "binlog.000003")
+        server.connections.end_dumps_in_purged_files(lambda _: False)
+        server.connections.end_dumps_in_purged_files(lambda name: name == "binlog.000003")
         assert len(server.replicas()) == 1
         server.properties.is_served_from_archive = has_archive
         connection.dump.progress.needs_no_local_log_file = True
-        server.end_dumps_in_purged_files(lambda _: False)
+        server.connections.end_dumps_in_purged_files(lambda _: False)
         assert len(server.replicas()) == 1
         connection.dump.progress.needs_no_local_log_file = False
-        server.end_dumps_in_purged_files(lambda _: False)
+        server.connections.end_dumps_in_purged_files(lambda _: False)
         error = await client.error()
         assert error.code == code
         assert message in error.message
@@ -1055,7 +1059,7 @@ async def test_recovery_user_sees_the_binlog_only_up_to_the_recovery_end_point()
             await begin_dump(client)
             (dump,) = server.replicas()
             assert (dump.semi_sync, dump.lag_bytes) == (False, None)
-            assert list(server.iter_replica_files()) == []
+            assert list(server.connections.iter_replica_files()) == []
             connection = next(iter(server.connections))
             assert connection.dump is not None
             connection.dump.progress.state = STATE_ALL_SENT
@@ -1093,14 +1097,14 @@ async def test_briefly_connected_replica_still_counts_for_binlog_retention() -> 
     async with serving() as server:
         async with await replica(server) as client:
             await begin_dump(client)
-            assert list(server.iter_replica_files()) == [(REPLICA, "binlog.000003")]
+            assert list(server.connections.iter_replica_files()) == [(REPLICA, "binlog.000003")]
             assert list(server.connections.iter_replica_hosts()) == [(REPLICA, "127.0.0.1")]
         await until(lambda: not server.replicas())
-        assert list(server.iter_replica_files()) == []
-        (left,) = server.pop_replica_disconnects()
+        assert list(server.connections.iter_replica_files()) == []
+        (left,) = server.connections.pop_replica_disconnects()
         assert (left.replica, left.host, left.file) == (REPLICA, "127.0.0.1", "binlog.000003")
         assert not left.refusal
-        assert server.pop_replica_disconnects() == []
+        assert server.connections.pop_replica_disconnects() == []
 
 
 async def test_non_blocking_dump_client_is_not_tracked_for_binlog_retention() -> None:
@@ -1109,4 +1113,4 @@ async def test_non_blocking_dump_client_is_not_tracked_for_binlog_retention() ->
         async with await replica(server) as client:
             await begin_dump(client, dump_gtid(flags=DumpFlag.NON_BLOCK))
         await until(lambda: not server.replicas())
-        assert server.pop_replica_disconnects() == []
+        assert server.connections.pop_replica_disconnects() == []

@@ -101,12 +101,12 @@ def test_recovery_end_point_always_falls_on_a_transaction_boundary(
                 end = await find_recovery_stop_position(log, before=gtids(f"a:{number}"))
                 assert told(end) == expected(files, number - 1)
             if by_then:
-                end = await find_recovery_stop_position(log, until=START + limit / 1e6)
+                end = (await find_end_at_time(log, START + limit / 1e6)).end
                 assert told(end) == expected(files, by_then)
                 assert end.time == START
             else:
                 with pytest.raises(RecoveryStopPointNotFoundError, match="before the oldest transaction"):
-                    await find_recovery_stop_position(log, until=START + limit / 1e6)
+                    await find_end_at_time(log, START + limit / 1e6)
 
     with pytest.MonkeyPatch.context() as patch:
         small_chunks(patch, 300)
@@ -118,7 +118,7 @@ async def test_recovery_end_point_outside_the_log_is_refused_with_a_reason() -> 
     """Each with a reason of its own."""
     node = RelayNode()
     with pytest.raises(RecoveryStopPointNotFoundError, match="no transactions yet"):
-        await find_recovery_stop_position(node.relay, until=START)
+        await find_end_at_time(node.relay, START)
     node.session(start_set=gtids("a:1-3"))
     file = BinlogFile("binlog.000001", UUID_A, gtids("a:1-3"), time=START)
     file.transaction(4)
@@ -136,9 +136,9 @@ async def test_recovery_end_point_outside_the_log_is_refused_with_a_reason() -> 
     with pytest.raises(RecoveryStopPointNotFoundError, match="nothing before"):
         await find_recovery_stop_position(node.relay, before=gtids("a:4"))
     with pytest.raises(RecoveryStopPointNotFoundError, match="in the future"):
-        await find_recovery_stop_position(node.relay, until=1 << 40)
+        await find_end_at_time(node.relay, 1 << 40)
     with pytest.raises(RecoveryStopPointNotFoundError, match="before the oldest"):
-        await find_recovery_stop_position(node.relay, until=START - 100)
+        await find_end_at_time(node.relay, START - 100)
 
 
 async def test_recovery_by_time_uses_statement_timestamps_if_the_source_lacks_commit_times() -> None:
@@ -151,7 +151,7 @@ async def test_recovery_by_time_uses_statement_timestamps_if_the_source_lacks_co
         file.time = START + second - 1
         file.transaction(number)
     node.hold(file, size=3)
-    end = await find_recovery_stop_position(node.relay, until=START + 25)
+    end = (await find_end_at_time(node.relay, START + 25)).end
     assert told(end) == expected([file], 2)
     assert end.time == START + 20
 
@@ -186,7 +186,7 @@ async def test_recovery_end_point_excludes_an_unfinished_transaction() -> None:
     file.transaction(2)
     node.session()
     node.batch(file, packets_of(file.events)[: whole + 2])
-    end = await find_recovery_stop_position(node.relay, until=START + 1000)
+    end = (await find_end_at_time(node.relay, START + 1000)).end
     assert told(end) == expected([file], 1)
 
 
@@ -208,6 +208,6 @@ async def test_recovery_target_time_is_final_once_no_earlier_transaction_can_arr
     node = RelayNode()
     node.hold(*files_of([10_000_000, 20_000_000]))
     found = await find_end_at_time(node.relay, START + until, received_until=None if quiet is None else START + quiet)
-    assert told(found.end) == told(await find_recovery_stop_position(node.relay, until=START + until))
+    assert told(found.end) == told((await find_end_at_time(node.relay, START + until)).end)
     assert found.is_log_complete == (received_until is None)
     assert found.received_until == (None if received_until is None else START + received_until)

@@ -18,7 +18,7 @@ async def test_client_supplied_names_are_sanitized_and_limited_in_length() -> No
         await begin_dump(client)
         await until(lambda: server.replicas()[0].last_gtid)
         [shown] = server.replicas()
-        [(reading, _)] = server.iter_replica_files()
+        [(reading, _)] = server.connections.iter_replica_files()
         exposition = metrics.render_prometheus_text()
 
     assert registered.host == shown.host == r"\x1b[2J"
