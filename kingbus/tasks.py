@@ -1,6 +1,6 @@
-"""Runs two trio tasks against each other."""
+"""Runs trio tasks side by side: two against each other, or one for each of several keys."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 
 import trio
 
@@ -26,3 +26,19 @@ async def race[Result](main: Callable[[], Awaitable[Result]], other: Callable[[]
     if failures:
         raise failures[0]
     return results[0]
+
+
+async def run_for_each[Key, Result](
+    keys: Iterable[Key], task: Callable[[Key], Awaitable[Result | None]]
+) -> dict[Key, Result]:
+    """Run `task` for all keys at once, and return the results that are not None, in the order of their arrival."""
+    results: dict[Key, Result] = {}
+
+    async def run(key: Key) -> None:
+        if (result := await task(key)) is not None:
+            results[key] = result
+
+    async with trio.open_nursery() as nursery:
+        for key in keys:
+            nursery.start_soon(run, key)
+    return results

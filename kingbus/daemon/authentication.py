@@ -26,6 +26,7 @@ from kingbus.state.authentication import (
     build_auth_announcement,
     derive_cluster_authentication,
 )
+from kingbus.tasks import run_for_each
 from kingbus.transport.call import CallReply
 
 _log = log.get_logger("admin")
@@ -144,9 +145,7 @@ class ClusterAuthRequirementTracker:
             is_behind = self._view.is_behind() or self._is_far_behind()
             asks = is_open and (not self._has_answer or is_behind)
             if asks:
-                async with trio.open_nursery() as nursery:
-                    for member in self._other_members():
-                        nursery.start_soon(self._ask_peer_for_auth_settings, member)
+                await run_for_each(self._other_members(), self._ask_peer_for_auth_settings)
             self._has_asked = True
             self._wake_waiting_requests()
             if is_open and was_required != self.latest_required_credentials()[1].required:

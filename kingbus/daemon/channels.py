@@ -15,6 +15,7 @@ from kingbus import log, metrics
 from kingbus.daemon.channel import Channel, OtherChannelsGetter
 from kingbus.relay.channel_log import ChannelBinlogReader
 from kingbus.relay.relays import RelayStateMachine
+from kingbus.tasks import run_for_each
 
 _log = log.get_logger("daemon")
 
@@ -115,6 +116,4 @@ class ChannelManager:
 
     async def stop_serving_replicas(self) -> None:
         """Close every channel's port for replicas, and disconnect the replicas that are streaming binlogs."""
-        async with trio.open_nursery() as nursery:
-            for channel in self._channels.values():
-                nursery.start_soon(channel.listener.close_for_shutdown)
+        await run_for_each(self._channels.values(), lambda channel: channel.listener.close_for_shutdown())

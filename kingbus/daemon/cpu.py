@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
@@ -13,6 +14,7 @@ from kingbus.daemon.cpu_limits import CpuLimit, read_cpu_limits
 from kingbus.delay import own_delay
 from kingbus.errors import KingbusError
 from kingbus.problems import Problem, ProblemCode
+from kingbus.tasks import run_for_each
 from kingbus.threads import BlockingCallRunner
 from kingbus.transport.transport import Transport
 
@@ -63,9 +65,7 @@ class CpuReporter:
             # Tell the peers early, because a badly starved node soon loses its connections.
             if meter.is_starved or has_told:
                 has_told = meter.is_starved
-                async with trio.open_nursery() as nursery:
-                    for member_id in self._peers():
-                        nursery.start_soon(self._tell, member_id, b"" if has_told else STARVATION_ENDED)
+                await run_for_each(self._peers(), partial(self._tell, note=b"" if has_told else STARVATION_ENDED))
             await trio.sleep_until(next_aligned_wakeup_time(_LOOK_SECONDS))
 
     async def _tell(self, member_id: int, note: bytes) -> None:

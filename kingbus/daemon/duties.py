@@ -19,6 +19,7 @@ from kingbus.delay.starvation import CpuSupply
 from kingbus.errors import KingbusError
 from kingbus.node.fitness import SourceAccessLevel, VoterHealth
 from kingbus.storage.damage import DamagedSegmentTracker
+from kingbus.tasks import run_for_each
 from kingbus.transport.transport import Transport
 
 LEADER_FITNESS_RPC_METHOD: Final = "fitness"
@@ -83,15 +84,10 @@ class LeaderFitnessChecker:
 
     async def _probe_source_access_by_channel(self) -> dict[str, SourceAccessLevel]:
         """Check whether this member can reach each source server, and return the results by channel name."""
-        found = {}
-
-        async def ask(name: str, reach: SourceReachabilityMonitor) -> None:
-            found[name] = await reach.measure_source_access(SOURCE_PROBE_TIMEOUT_SECONDS)
-
-        async with trio.open_nursery() as nursery:
-            for name, reach in self._monitors_of_enabled_sources().items():
-                nursery.start_soon(ask, name, reach)
-        return found
+        monitors = self._monitors_of_enabled_sources()
+        return await run_for_each(
+            monitors, lambda name: monitors[name].measure_source_access(SOURCE_PROBE_TIMEOUT_SECONDS)
+        )
 
     async def _ask_peer_fitness(self, member_id: int) -> VoterHealth:
         try:

@@ -52,7 +52,7 @@ from kingbus.net.sockets import start_listening
 from kingbus.node.invitation import invite_disconnected_members
 from kingbus.node.status import Removed
 from kingbus.storage.errors import DamagedDatabaseError
-from kingbus.tasks import race
+from kingbus.tasks import race, run_for_each
 from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
@@ -262,9 +262,7 @@ class NodeProcess:
                 await self._transport.call(member_id, EXIT_REPORT_RPC_METHOD, error.explain().encode())
 
         with trio.move_on_after(EXIT_REPORT_SECONDS_MAX):
-            async with trio.open_nursery() as nursery:
-                for member_id in self._parts.consensus.view.other_members():
-                    nursery.start_soon(report, member_id)
+            await run_for_each(self._parts.consensus.view.other_members(), report)
 
     async def _shut_down_gracefully(self, *, removed: bool) -> None:
         channels = self._parts.channels

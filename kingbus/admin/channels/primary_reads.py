@@ -19,6 +19,7 @@ from kingbus.admin.proxies.routes import Location
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import SOURCE_PORT, Address
 from kingbus.state.promotion import get_unfinished_promotion
+from kingbus.tasks import race
 
 PRIMARY_CHECK_SECONDS_MAX: Final = 3.0
 """The timeout of a read, and of a check. Without it, a frozen leader would block them as long as any other request."""
@@ -172,20 +173,16 @@ class PrimaryReads:
 
     async def _read_verdict(self, channel: str) -> Verdict | None:
         """Ask the leader, but stop waiting for one that has been replaced."""
-        found, leader_id = None, self._leader_id()
+        leader_id = self._leader_id()
 
         async def give_up() -> None:
             with trio.move_on_after(PRIMARY_CHECK_SECONDS_MAX):
                 while self._leader_id() == leader_id:  # noqa: ASYNC110 - most reads end before the first pause does
                     await trio.sleep(_LEADER_POLL_SECONDS)
-            nursery.cancel_scope.cancel()
 
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(give_up)
-            with suppress(KingbusError):
-                found = await self._ask_leader(channel)
-            nursery.cancel_scope.cancel()
-        return found
+        with suppress(KingbusError):
+            return await race(partial(self._ask_leader, channel), give_up)
+        return None
 
     async def _ask_leader(self, channel: str) -> Verdict:
         reply = await self._forward("GET", PRIMARY_CHECK_PATH, {"channel": channel} if channel else {}, wait=False)

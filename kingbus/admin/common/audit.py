@@ -34,6 +34,7 @@ from kingbus.state.instances import list_instances
 from kingbus.state.old_records import read_stored
 from kingbus.state.promotion import get_unfinished_promotion
 from kingbus.state.relay_state import RelayState
+from kingbus.tasks import race
 from kingbus.texts import escape_and_truncate
 
 AUDIT_LINES_PATH: Final = "/internal/audit"
@@ -219,32 +220,24 @@ class AuditLogWriter:
         if self._ended.is_set():
             return
         with trio.move_on_after(AUDIT_STORE_SECONDS_MAX):
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._cancel_on_shutdown, nursery.cancel_scope)
-                async with self._storing:
-                    await self._replicate_queued_lines()
-                nursery.cancel_scope.cancel()
-
-    async def _cancel_on_shutdown(self, storing: trio.CancelScope) -> None:
-        """Cancel the wait for audit log replication when this node shuts down, so that a client which has just removed
-        this node from the cluster still gets its reply.
-        """
-        await self._ended.wait()
-        storing.cancel()
+            # Stop waiting when this node shuts down, so that a client which has just removed this node from the cluster
+            # still gets its reply.
+            await race(self._replicate_queued_lines, self._ended.wait)
 
     async def _replicate_queued_lines(self) -> None:
-        while self._waiting:
-            some = list(islice(self._waiting, AUDIT_LINES_PER_CALL))
-            try:
-                await self._forward("POST", AUDIT_LINES_PATH, AuditLines(lines=some))
-            except KingbusError as error:
-                _log.debug("the audit log cannot be replicated now", reason=str(error))
-                return
-            for line in some:
-                # Dequeue the sent audit line only if it is still at the front, because the bounded queue may have
-                # dropped it while we were sending.
-                if self._waiting and self._waiting[0] is line:
-                    self._waiting.popleft()
+        async with self._storing:
+            while self._waiting:
+                some = list(islice(self._waiting, AUDIT_LINES_PER_CALL))
+                try:
+                    await self._forward("POST", AUDIT_LINES_PATH, AuditLines(lines=some))
+                except KingbusError as error:
+                    _log.debug("the audit log cannot be replicated now", reason=str(error))
+                    return
+                for line in some:
+                    # Dequeue the sent audit line only if it is still at the front, because the bounded queue may have
+                    # dropped it while we were sending.
+                    if self._waiting and self._waiting[0] is line:
+                        self._waiting.popleft()
 
     async def retry_queued_lines_until_stopped(self, stop: trio.Event) -> None:
         """Periodically resend the audit lines that could not be delivered to the Raft leader, until `stop` is set."""

@@ -34,6 +34,7 @@ from kingbus.source.receiver import BinlogReceiver
 from kingbus.source.yielding import is_source_being_opened
 from kingbus.state.instances import stays_closed
 from kingbus.state.promotion import get_unfinished_promotion
+from kingbus.tasks import run_for_each
 from kingbus.transport.transport import Transport
 
 PROBE_RPC_METHOD: Final = "reach"
@@ -443,10 +444,7 @@ class SourceReachabilityMonitor:
             before, calm = now, calm + 1 if now == before and not (self._unresolved or self._cut_off_since) else 0
             if calm > _CALM_ROLL_CALLS and calm % _CALM_ROLL_CALLS:
                 continue
-            async with trio.open_nursery() as nursery:
-                for member in self._node.cluster:
-                    if not member.learner:
-                        nursery.start_soon(ask, member.id)
+            await run_for_each((member.id for member in self._node.cluster if not member.learner), ask)
 
     async def _run_source_probe_rounds(self) -> None:
         while True:

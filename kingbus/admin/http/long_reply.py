@@ -10,7 +10,7 @@ from fastapi.responses import Response
 
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.http.access import AUTH_RECHECK_SCOPE_KEY, AsgiMessage, AsgiReceive, AsgiScope, AsgiSend
-from kingbus.errors import KingbusError
+from kingbus.tasks import race
 
 
 class StreamedReply(Response):
@@ -66,21 +66,10 @@ class StreamedReply(Response):
 
 
 async def run_until_client_disconnects(receive: AsgiReceive, work: Callable[[], Awaitable[None]]) -> None:
-    """Run `work`, and cancel it if the client disconnects. A KingbusError from `work` is passed on."""
-    failure: KingbusError | None = None
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(_cancel_on_disconnect, receive, nursery.cancel_scope)
-        try:
-            await work()
-        except KingbusError as error:
-            # Keep the error and raise it after the block, because the trio nursery would wrap it in an exception group.
-            failure = error
-        nursery.cancel_scope.cancel()
-    if failure is not None:
-        raise failure
+    """Run `work`, and cancel it if the client disconnects. An error from `work` is passed on."""
+    await race(work, partial(_wait_for_disconnect, receive))
 
 
-async def _cancel_on_disconnect(receive: AsgiReceive, working: trio.CancelScope) -> None:
+async def _wait_for_disconnect(receive: AsgiReceive) -> None:
     while (await receive())["type"] != "http.disconnect":
         pass
-    working.cancel()

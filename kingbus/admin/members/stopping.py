@@ -21,6 +21,7 @@ from kingbus.health.stop_turns import Intent, OtherVoter, Turn, decide_turn
 from kingbus.log import get_logger
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.problems import Problem, ProblemCode
+from kingbus.tasks import run_for_each
 from kingbus.transport.transport import Transport
 
 _log = get_logger("admin")
@@ -163,24 +164,20 @@ class StopTurns:
         return found
 
     async def _ask_voters(self, news: bytes = b"") -> dict[int, _Answer]:
-        answers: dict[int, _Answer] = {}
-
-        async def ask(member_id: int) -> None:
+        async def ask(member_id: int) -> _Answer | None:
             with suppress(KingbusError, ValueError, KeyError, TypeError):
                 reply = await self._transport.call(
                     member_id, STOP_RPC_METHOD, news, _ANSWER_SECONDS_MAX, repeatable=True
                 )
                 found = json.loads(reply.body)
-                answers[member_id] = _Answer(
+                return _Answer(
                     applied=int(found["applied"]),
                     has_leader=found["leader_id"] != "0",
                     intent=Intent(found["intent"]),
                 )
+            return None
 
-        async with trio.open_nursery() as nursery:
-            for member_id in self._voters() - {self._node.member_id}:
-                nursery.start_soon(ask, member_id)
-        return answers
+        return await run_for_each(self._voters() - {self._node.member_id}, ask)
 
     async def handle_intent_request(self, _caller: int, news: bytes) -> bytes:
         """Tell another member whether this node wants to stop, and how far it has applied the log."""

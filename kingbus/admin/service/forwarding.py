@@ -285,32 +285,20 @@ class LeaderRequestForwarder:
         return repeat.is_done(self._applied_state_for_request(body), body)
 
     async def _wait_until_index_applied(self, index: int, *, is_read: bool = False) -> None:
-        applied = False
         with trio.move_on_after(LOCAL_APPLY_WAIT_SECONDS_MAX):
-            async with trio.open_nursery() as nursery:
-
-                async def wait_for_node() -> None:
-                    nonlocal applied
-                    await self._node.wait_until_index_applied(index)
-                    applied = True
-                    nursery.cancel_scope.cancel()
-
-                nursery.start_soon(wait_for_node)
-                # Stop waiting when this node shuts down, because a member that was removed at its own request applies
-                # no further entries.
-                await self.node_ended.wait()
-                applied = True
-                nursery.cancel_scope.cancel()
-        if not applied and is_read:
+            # Stop waiting when this node shuts down, because a member that was removed at its own request applies no
+            # further entries.
+            await race(self.node_ended.wait, partial(self._node.wait_until_index_applied, index))
+            return
+        if is_read:
             raise UnavailableError(
                 "this node is behind the leader in applying the Raft log, and cannot answer with current data",
                 hint="ask another member",
             )
-        if not applied:
-            raise UnavailableError(
-                f"the change succeeded on the leader, but this node has not applied its Raft log entry {index} yet",
-                hint="repeating is safe",
-            )
+        raise UnavailableError(
+            f"the change succeeded on the leader, but this node has not applied its Raft log entry {index} yet",
+            hint="repeating is safe",
+        )
 
     async def handle_forwarded_request(self, caller: int, body: bytes) -> bytes:
         """Perform a request that another member has forwarded to this leader, and return the encoded answer."""

@@ -37,6 +37,7 @@ from kingbus.state.filtered_replicas import get_table_filter_user
 from kingbus.state.identity import derive_server_identity
 from kingbus.state.instances import list_instances
 from kingbus.state.relay_state import RelayState
+from kingbus.tasks import run_for_each
 from kingbus.texts import escape_and_truncate, format_count_with_noun
 from kingbus.transport.transport import Transport
 
@@ -212,14 +213,9 @@ class ClusterStatusCollector:
         """Query all members concurrently, and combine their reports."""
         own, asked_at = self._node.status().member_id, trio.current_time()
         answers: dict[int, MemberAnswer | str] = {own: await self._build_own_report()}
-
-        async def ask(member_id: int) -> None:
-            answers[member_id] = await self._fetch_member_report(member_id)
-
-        async with trio.open_nursery() as nursery:
-            for member in self._node.cluster:
-                if member.id != own:
-                    nursery.start_soon(ask, member.id)
+        answers |= await run_for_each(
+            (each.id for each in self._node.cluster if each.id != own), self._fetch_member_report
+        )
         names = {each.relay.state.channel: name for name, each in self._channels().items()}
         seen = [
             (each, names[each.retention_need.channel]) for each in self._seen() if each.retention_need.channel in names

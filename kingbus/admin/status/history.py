@@ -16,6 +16,7 @@ from kingbus.admin.channels.channel import Channel
 from kingbus.errors import KingbusError
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.record_pb2 import FileRow
+from kingbus.tasks import run_for_each
 from kingbus.transport.transport import Transport
 
 HISTORY_RPC_METHOD: Final = "history"
@@ -144,10 +145,8 @@ class ThroughputHistory:
         now = time.time()
         if sample_interval_number(now) != self._fetched_step:
             self._fetched_step = sample_interval_number(now)
-            async with trio.open_nursery() as nursery:
-                for member in self._node.cluster:
-                    if member.id != self._node.status().member_id:
-                        nursery.start_soon(self._merge_samples_from_member, member.id)
+            others = (each.id for each in self._node.cluster if each.id != self._node.member_id)
+            await run_for_each(others, self._merge_samples_from_member)
         return self._samples.before(now)
 
     async def _merge_samples_from_member(self, member_id: int) -> None:

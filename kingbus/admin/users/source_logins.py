@@ -18,6 +18,7 @@ from kingbus.servers.errors import SourceAccountUnusableError
 from kingbus.servers.wire.driver import ClientSessionOptions
 from kingbus.state.accounts import ANY_HOST
 from kingbus.state.relay_state import RelayState
+from kingbus.tasks import run_for_each
 
 SOURCE_TEST_LOGIN_SECONDS_MAX: Final = 5.0
 LOGIN_RESULT_CACHE_SECONDS: Final = 5.0
@@ -86,17 +87,10 @@ class SourceLoginChecker:
         return [describe_source_login(user, login[0], *results[login]) for user, login in users]
 
     async def _try_source_logins(self, logins: set[_ChannelAndAccount]) -> Mapping[_ChannelAndAccount, _TestResult]:
-        results = {}
-
-        async def attempt(login: _ChannelAndAccount) -> None:
-            results[login] = await self._try_source_login(*login)
-
         async with self._trying:
             if trio.current_time() >= self._fresh_until or not logins <= self._results.keys():
-                async with trio.open_nursery() as nursery:
-                    for login in logins:
-                        nursery.start_soon(attempt, login)
-                self._results, self._fresh_until = (results, trio.current_time() + LOGIN_RESULT_CACHE_SECONDS)
+                self._results = await run_for_each(logins, lambda login: self._try_source_login(*login))
+                self._fresh_until = trio.current_time() + LOGIN_RESULT_CACHE_SECONDS
             return self._results
 
     async def _try_source_login(self, channel: str, account: QueryForwardingAccount) -> _TestResult:

@@ -35,6 +35,7 @@ from kingbus.storage.copy.staging import remove_staged_copy
 from kingbus.storage.directory import remove_damaged_databases
 from kingbus.storage.errors import StorageError
 from kingbus.storage.log import RaftLogStore
+from kingbus.tasks import run_for_each
 from kingbus.transport.errors import TransportError
 from kingbus.transport.transport import Transport
 
@@ -212,9 +213,7 @@ class Recipient:
         return found
 
     async def _fetch_donor_statuses(self, member_ids: Iterable[int]) -> dict[int, DonorStatus]:
-        found = {}
-
-        async def ask(member_id: int) -> None:
+        async def ask(member_id: int) -> DonorStatus | None:
             with suppress(TransportError):
                 began = trio.current_time()
                 reply = await self._transport.call(
@@ -224,12 +223,10 @@ class Recipient:
                 self._round_trips[member_id] = min(took, self._round_trips.get(member_id, took))
                 if reply.status == 200:
                     said = json.loads(reply.body)
-                    found[member_id] = DonorStatus(**{f.name: said[f.name] for f in fields(DonorStatus)})
+                    return DonorStatus(**{f.name: said[f.name] for f in fields(DonorStatus)})
+            return None
 
-        async with trio.open_nursery() as nursery:
-            for member_id in member_ids:
-                nursery.start_soon(ask, member_id)
-        return found
+        return await run_for_each(member_ids, ask)
 
     async def _download_files_from_donor(self, donor_id: int) -> StagedDataFileCopy:
         self._token += 1

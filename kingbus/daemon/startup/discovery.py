@@ -36,6 +36,7 @@ from kingbus.security.authority import TrustedAuthorities
 from kingbus.security.secrets import ClusterKeyring, SecretError
 from kingbus.storage.directory import DataDirectory, NodeIdentity
 from kingbus.storage.layout import CLUSTER_KEY_FILE, PEER_TLS_REQUIRED_MARKER_FILE
+from kingbus.tasks import run_for_each
 from kingbus.threads import BlockingCallRunner
 from kingbus.transport.call import call_url, stranger_hello
 from kingbus.transport.errors import CloneError, TransportError
@@ -186,9 +187,7 @@ class StartupPeerClient:
                     dial=security.dial,
                 )
 
-        async with trio.open_nursery() as nursery:
-            for url in (url for each in prepared.cluster if each.id != own for url in each.peer_urls):
-                nursery.start_soon(tell, url)
+        await run_for_each((url for each in prepared.cluster if each.id != own for url in each.peer_urls), tell)
 
     async def _fetch_key_as_replacement_member(self, prepared: BootstrapResult) -> str:
         """Fetch the cluster key from another member, and return the reason for a failure or an empty string.
