@@ -88,6 +88,7 @@ class _SharedRead:
         return self._result
 
 
+@dataclass(eq=False, kw_only=True)
 class PrimaryReads:
     """Answers questions about the primary with the confirmation of a majority.
 
@@ -95,21 +96,12 @@ class PrimaryReads:
     NotFoundError for an unknown channel.
     """
 
-    def __init__(
-        self,
-        *,
-        channel: Callable[[str], Channel],
-        forward: Forward,
-        leader_id: Callable[[], int],
-        is_leading: Callable[[], bool],
-        changed: Callable[[], trio.Event],
-    ) -> None:
-        self.is_leading = is_leading
-        self.changed = changed
-        self._channel = channel
-        self._forward = forward
-        self._leader_id = leader_id
-        self._reads: dict[str, tuple[_SharedRead, _SharedRead]] = {}
+    channel: Callable[[str], Channel]
+    forward: Forward
+    leader_id: Callable[[], int]
+    is_leading: Callable[[], bool]
+    changed: Callable[[], trio.Event]
+    _reads: dict[str, tuple[_SharedRead, _SharedRead]] = field(default_factory=dict, init=False)
 
     async def verdict(self, channel: str) -> Verdict | None:
         """Return the leader's verdict as of now, or None if this node cannot get it."""
@@ -118,7 +110,7 @@ class PrimaryReads:
 
     def candidate(self, channel: str) -> str:
         """Return the address of the server that is being promoted, if any."""
-        record = get_unfinished_promotion(self._channel(channel).relay.state.choice)
+        record = get_unfinished_promotion(self.channel(channel).relay.state.choice)
         return record.candidate.lower() if record else ""
 
     async def check(self, address: str, channel: str, *, is_routine: bool = False) -> None:
@@ -153,7 +145,7 @@ class PrimaryReads:
 
     def _reads_of(self, channel: str) -> tuple[_SharedRead, _SharedRead]:
         """Return the reads of the source's address, and of the leader's verdict."""
-        self._channel(channel)
+        self.channel(channel)
         if channel not in self._reads:
             record = partial(self._record, channel)
             self._reads[channel] = (
@@ -163,21 +155,21 @@ class PrimaryReads:
         return self._reads[channel]
 
     def _record(self, channel: str) -> object:
-        state = self._channel(channel).relay.state
+        state = self.channel(channel).relay.state
         return state.choice or state.source_config
 
     async def _read_address(self, channel: str) -> Verdict | None:
         with suppress(KingbusError):
-            return Verdict((await self._channel(channel).source.promotions.read_current_source_address()).lower())
+            return Verdict((await self.channel(channel).source.promotions.read_current_source_address()).lower())
         return None
 
     async def _read_verdict(self, channel: str) -> Verdict | None:
         """Ask the leader, but stop waiting for one that has been replaced."""
-        leader_id = self._leader_id()
+        leader_id = self.leader_id()
 
         async def give_up() -> None:
             with trio.move_on_after(PRIMARY_CHECK_SECONDS_MAX):
-                while self._leader_id() == leader_id:  # noqa: ASYNC110 - most reads end before the first pause does
+                while self.leader_id() == leader_id:  # noqa: ASYNC110 - most reads end before the first pause does
                     await trio.sleep(_LEADER_POLL_SECONDS)
 
         with suppress(KingbusError):
@@ -185,6 +177,6 @@ class PrimaryReads:
         return None
 
     async def _ask_leader(self, channel: str) -> Verdict:
-        reply = await self._forward("GET", PRIMARY_CHECK_PATH, {"channel": channel} if channel else {}, wait=False)
-        locations = prefer_leaders(locate_servers(self._channel(channel).relay.state), reply.get("ips", {}))
+        reply = await self.forward("GET", PRIMARY_CHECK_PATH, {"channel": channel} if channel else {}, wait=False)
+        locations = prefer_leaders(locate_servers(self.channel(channel).relay.state), reply.get("ips", {}))
         return Verdict(reply["address"].lower(), reply["closed"], locations=locations)

@@ -3,6 +3,7 @@
 """
 
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Any
 
 from kingbus.accounts.roles import AdminApiRole
@@ -17,6 +18,7 @@ from kingbus.admin.common.operation import WRITE_ROUTE_ERROR_STATUSES, ChannelNa
 from kingbus.admin.failover.instances import CANDIDATES_PATH, INSTANCES_PATH, add_unchecked_replica_rows
 
 
+@dataclass(eq=False, kw_only=True)
 class SourceStatus:
     """The read-only admin API routes that show a channel's source server, its failover candidates and the other known
     database servers.
@@ -26,18 +28,10 @@ class SourceStatus:
 
     TAG = "source"
 
-    def __init__(
-        self,
-        *,
-        channel: Callable[[str], Channel],
-        forward: Forward,
-        replica_addresses: Callable[[str], Awaitable[list[str]]],
-        primaries: PrimaryReads,
-    ) -> None:
-        self._primaries = primaries
-        self._channel = channel
-        self._forward = forward
-        self._replica_addresses = replica_addresses
+    channel: Callable[[str], Channel]
+    forward: Forward
+    replica_addresses: Callable[[str], Awaitable[list[str]]]
+    primaries: PrimaryReads
 
     async def receiver(self, channel: str = "", *, wait: bool = True, checks_start: bool = False) -> dict[str, Any]:
         """Fetch the status of replication from the source, without GTID sets, from the leader.
@@ -47,11 +41,9 @@ class SourceStatus:
         body: dict[str, object] = {"channel": channel} if channel else {}
         if checks_start:
             body[CHECKS_START_KEY] = True
-        status: dict[str, Any] = await self._forward(
-            "GET", SOURCE_STATUS_PATH, body | BODY_WITHOUT_GTID_SETS, wait=wait
-        )
+        status: dict[str, Any] = await self.forward("GET", SOURCE_STATUS_PATH, body | BODY_WITHOUT_GTID_SETS, wait=wait)
         if (failover := status.get("failover")) and failover.get("maintenance_until"):
-            audit = self._channel("").relay.state.audit
+            audit = self.channel("").relay.state.audit
             failover["maintenance_by"] = who_paused_guards(audit, channel)
         return status
 
@@ -68,9 +60,9 @@ class SourceStatus:
         """Return the status of replication from the source as the leader reports it, completed with this node's GTID
         sets.
         """
-        config = self._channel(channel).relay.state.source_config
+        config = self.channel(channel).relay.state.source_config
         status = await self.receiver(channel, checks_start=config is not None and not config.started)
-        state = self._channel(channel).relay.state
+        state = self.channel(channel).relay.state
         sets = {
             "executed_gtid_set": str(state.executed),
             "purged_gtid_set": str(state.purged.subtract(state.waived_gtids)),
@@ -90,7 +82,7 @@ class SourceStatus:
         error_statuses=(404, 503),
     )
     async def primary(self, address: str, channel: ChannelName = "") -> str:
-        await self._primaries.check(address, channel)
+        await self.primaries.check(address, channel)
         return ""
 
     @Route(
@@ -134,7 +126,7 @@ class SourceStatus:
         if to is None:
             # Append the connected replicas here instead of sending their addresses to the leader, which must not log
             # in to those addresses with the source's password.
-            replicas = await self._replica_addresses(channel)
+            replicas = await self.replica_addresses(channel)
             return add_unchecked_replica_rows(await self._compare_candidates_on_leader(body), replicas, channel)
         return await self._compare_candidates_on_leader(body | {"to": to, "send_password": send_password})
 
@@ -150,12 +142,12 @@ class SourceStatus:
     )
     async def instances(self, *, compare: bool = True, channel: ChannelName = "") -> list[dict[str, Any]]:
         body = {"channel": channel, "compare": compare}
-        found: list[dict[str, Any]] = await self._forward("GET", INSTANCES_PATH, body)
+        found: list[dict[str, Any]] = await self.forward("GET", INSTANCES_PATH, body)
         return found
 
     async def _compare_candidates_on_leader(self, body: dict[str, Any]) -> list[dict[str, Any]]:
         try:
-            found: list[dict[str, Any]] = await self._forward("GET", CANDIDATES_PATH, body)
+            found: list[dict[str, Any]] = await self.forward("GET", CANDIDATES_PATH, body)
         except ForwardedError as error:
             # A leader of 0.9.0 rejects these fields, and lacks their checks.
             unknown = next((name for name in ("planned", "read_ddl") if name in body), None)

@@ -4,7 +4,7 @@ tracks for failover.
 
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import fields, replace
+from dataclasses import dataclass, fields, replace
 from typing import Any, Final
 
 import trio
@@ -55,6 +55,7 @@ CANDIDATES_PATH: Final = "/binlog/syncer/candidates"
 FILTERED_REPLICA_PATH: Final = "/internal/source/filtered"
 
 
+@dataclass(eq=False, kw_only=True)
 class DatabaseServerOperations:
     """The admin operations that list, edit and compare the database servers (source and replicas) that are recorded for
     one channel.
@@ -62,33 +63,22 @@ class DatabaseServerOperations:
 
     TAG = "source"
 
-    def __init__(
-        self,
-        *,
-        relay: ChannelBinlogReader,
-        records: SourceChoiceStore,
-        stored: StoredSourceSettings,
-        watch: DatabaseServerMonitor,
-        failover: SourceFailover,
-        note_made_writable: Callable[[str], None],
-        clock: Callable[[], float],
-    ) -> None:
-        self._clock = clock
-        self._note_made_writable = note_made_writable
-        self.watch = watch
-        self._stored = stored
-        self._failover = failover
-        self._relay = relay
-        self._records = records
+    relay: ChannelBinlogReader
+    records: SourceChoiceStore
+    stored: StoredSourceSettings
+    watch: DatabaseServerMonitor
+    failover: SourceFailover
+    note_made_writable: Callable[[str], None]
+    clock: Callable[[], float]
 
     def describe_database_servers(self) -> list[replies.InstanceData]:
         """List the database servers that are tracked for failover, each with the latest assessment of whether it could
         be promoted to source.
         """
-        entries, channel = self._records.list_recorded_servers(), self._stored.channel_name()
+        entries, channel = self.records.list_recorded_servers(), self.stored.channel_name()
         judged = {each.address: each for each in rank_for_failover(map(self.watch.assess_promotability, entries))}
-        approved, choice = (self.watch.approved_guard_addresses(), self._relay.state.choice or SourceChoice())
-        config = self._relay.state.source_config
+        approved, choice = (self.watch.approved_guard_addresses(), self.relay.state.choice or SourceChoice())
+        config = self.relay.state.source_config
         return [
             _build_instance_reply(
                 each,
@@ -97,7 +87,7 @@ class DatabaseServerOperations:
                 channel,
                 server_id=self.watch.last_seen_server_id(each),
                 is_approved=each.address in approved,
-                is_managed=judge_source_hosting(self._relay.state).is_managed,
+                is_managed=judge_source_hosting(self.relay.state).is_managed,
                 is_by_position=config is not None and config.mode == FILE_POSITION_MODE,
                 is_replicating=self.watch.is_replicating(each.address),
                 unknown_to_proxies=self.watch.count_proxies_lacking(each.address),
@@ -125,7 +115,7 @@ class DatabaseServerOperations:
         changes = request.model_dump(exclude_none=True, exclude={"channel", "if_role", "inherits"})
 
         def change(choice: SourceChoice) -> None:
-            entries = list_instances(choice, self._relay.state.source_config)
+            entries = list_instances(choice, self.relay.state.source_config)
             entry = next((each for each in entries if each.address == request.address), None)
             if entry is None and changes.keys() == {"address", "priority"}:
                 raise _server_not_recorded_error(request.address)
@@ -146,15 +136,15 @@ class DatabaseServerOperations:
                 suspects.mark_server_suspect(choice, request.identity, reason, request.address)
 
         self._require_chosen_source()
-        for each in self._records.list_recorded_servers():
+        for each in self.records.list_recorded_servers():
             if (each.address, each.role, request.awaits_opening) == (request.address, ROLE_SOURCE, False):
                 # A call-off has given the writes back. Proxies should not wait for the next poll.
-                self._note_made_writable(each.address)
+                self.note_made_writable(each.address)
             if (each.address, each.role, request.role) == (request.address, ROLE_SEEDING, ROLE_REPLICA):
                 # The server has just been rebuilt from a copy of another server. Clear any record that its transactions
                 # conflict with the relay's, because it keeps its UUID but no longer has those transactions.
-                await self._records.settle(request.identity or each.identity)
-        await self._records.update_source_choice(change)
+                await self.records.settle(request.identity or each.identity)
+        await self.records.update_source_choice(change)
         return ""
 
     @LeaderRoute(
@@ -176,34 +166,34 @@ class DatabaseServerOperations:
         def change(choice: SourceChoice) -> None:
             update_approved_addresses(
                 choice,
-                self._relay.state.source_config,
+                self.relay.state.source_config,
                 add=request.add,
                 drop=request.drop,
                 stores_list=request.stores_list,
             )
 
-        if self._relay.state.choice is None:
-            async with self._stored.lock:
+        if self.relay.state.choice is None:
+            async with self.stored.lock:
                 await self._store_first_source_choice(change)
-        if self._relay.state.choice is not None:
-            await self._records.update_source_choice(change)
+        if self.relay.state.choice is not None:
+            await self.records.update_source_choice(change)
         return ""
 
     async def _store_first_source_choice(self, change: Callable[[SourceChoice], None]) -> None:
         """Create the Raft log's first `SourceChoice` record, if addresses must be approved for automatic failover
         before replication has ever started. Normally the first connection to the source creates that record.
         """
-        state = self._relay.state
+        state = self.relay.state
         if state.choice is not None:
             return
-        implied = self._records.choice(state.source_config or SourceConfig())
+        implied = self.records.choice(state.source_config or SourceConfig())
         first = copy_protobuf_message(implied) if implied.address else SourceChoice()
         change(first)
         if first.HasField("approved"):
             # Ignore the conflict if the replication task has just created the `SourceChoice` record. The caller then
             # adds the approved addresses to that record.
             with suppress(ConcurrentSourceChoiceUpdateError):
-                await self._records.store_source_choice(first)
+                await self.records.store_source_choice(first)
 
     @LeaderRoute(
         "PUT",
@@ -213,8 +203,8 @@ class DatabaseServerOperations:
     )
     async def note_rejoined(self, request: schema.NameServer) -> str:
         identity = request.server_uuid.lower()
-        if self._records.is_source_chosen:
-            await self._records.update_source_choice(
+        if self.records.is_source_chosen:
+            await self.records.update_source_choice(
                 lambda choice: instances.record_former_source_rejoined(choice, identity)
             )
         return ""
@@ -227,7 +217,7 @@ class DatabaseServerOperations:
         description="Returns the time at which the maintenance period ends.",
     )
     async def maintain(self, request: schema.Maintenance) -> str:
-        until = int(self._clock()) + request.seconds if request.seconds else 0
+        until = int(self.clock()) + request.seconds if request.seconds else 0
 
         def change(choice: SourceChoice) -> None:
             promotion = get_unfinished_promotion(choice)
@@ -238,7 +228,7 @@ class DatabaseServerOperations:
             choice.maintenance_until = until
 
         self._require_chosen_source()
-        await self._records.update_source_choice(change)
+        await self.records.update_source_choice(change)
         return schema.time_text(until) or ""
 
     @ForwardedLeaderOperation("GET", CANDIDATES_PATH)
@@ -246,33 +236,33 @@ class DatabaseServerOperations:
         """Compare each potential failover target's transactions with the relay's, and return the servers with the best
         target first. Raises ConflictError if the source does not use GTIDs.
         """
-        stored = self._stored.config()
+        stored = self.stored.config()
         if stored.mode == FILE_POSITION_MODE:
             raise ConflictError(
                 describe_need_for_gtids("comparing the failover candidates"),
                 hint="`kingbus source failover --to HOST:PORT` goes on at another server without them; "
                 + SWITCH_GTIDS_ON_HINT,
             )
-        addresses = candidate_source_addresses(stored, self._relay.state.source)
-        entries = {each.address: each for each in self._records.list_recorded_servers()}
+        addresses = candidate_source_addresses(stored, self.relay.state.source)
+        entries = {each.address: each for each in self.records.list_recorded_servers()}
         asked = copy_with_addresses(stored, list(dict.fromkeys([*stored.addresses, *entries])))
-        found = await self._failover.evaluate_failover_candidates(
-            stored if request.to else asked, self._stored.password(), request
+        found = await self.failover.evaluate_failover_candidates(
+            stored if request.to else asked, self.stored.password(), request
         )
         # When listing all failover candidates, also check each server's settings and rank the servers. A request for
         # one server (`to`) is part of a promotion, which needs only the comparison of transactions.
         if not request.to:
             await self.watch.record_server_settings(each.address for each in found if each.is_promotable)
-            entries = {each.address: each for each in self._records.list_recorded_servers()}
+            entries = {each.address: each for each in self.records.list_recorded_servers()}
             found = rank_for_failover(
                 self._mention_unchecked_filters(
                     self._assess_manual_promotion(entries.get(each.address), each), stored.user
                 )
                 for each in found
             )
-        choice = self._records.choice(stored)
+        choice = self.records.choice(stored)
         following = next_failover_address(addresses, choice.address)
-        advised = [add_channel_option_to_hint(each, self._stored.channel_name()) for each in found]
+        advised = [add_channel_option_to_hint(each, self.stored.channel_name()) for each in found]
         rows = await trio.to_thread.run_sync(
             lambda: [
                 views.describe_failover_candidate(each, stored=stored.addresses, following=following).model_dump()
@@ -280,7 +270,7 @@ class DatabaseServerOperations:
                 for each in advised
             ]
         )
-        return add_unchecked_replica_rows(rows, request.replicas, self._stored.channel_name())
+        return add_unchecked_replica_rows(rows, request.replicas, self.stored.channel_name())
 
     def _mention_unchecked_filters(self, found: PromotionAssessment, user: str) -> PromotionAssessment:
         """Add a hint to a ready candidate whose replication filters nobody could see."""
@@ -318,9 +308,9 @@ class DatabaseServerOperations:
         """Remove an address from the servers that may become the replication source. If the server was the source
         earlier, the record of that fact is kept. Raises ConflictError for the current source.
         """
-        async with self._stored.lock:
-            stored = self._stored.config()
-            chosen = self._records.choice(stored).address
+        async with self.stored.lock:
+            stored = self.stored.config()
+            chosen = self.records.choice(stored).address
             if request.mysql_addr == chosen:
                 raise ConflictError(f"{chosen} is the source", hint="kingbus source failover --to HOST:PORT")
             if request.mysql_addr in stored.addresses:
@@ -328,9 +318,9 @@ class DatabaseServerOperations:
                 # the relay to switch to that server.
                 left = dict.fromkeys([chosen, *stored.addresses])
                 del left[request.mysql_addr]
-                await self._stored.propose(Command(source_config=copy_with_addresses(stored, list(left))))
-            if self._records.is_source_chosen:
-                await self._records.update_source_choice(
+                await self.stored.propose(Command(source_config=copy_with_addresses(stored, list(left))))
+            if self.records.is_source_chosen:
+                await self.records.update_source_choice(
                     lambda choice: instances.remove_database_instance(choice, request.mysql_addr)
                 )
         return ""
@@ -343,7 +333,7 @@ class DatabaseServerOperations:
         retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
     async def remove_instance(self, request: schema.NameInstance) -> str:
-        if all(each.address != request.address for each in self._records.list_recorded_servers()):
+        if all(each.address != request.address for each in self.records.list_recorded_servers()):
             raise _server_not_recorded_error(request.address)
         return await self.forget_candidate(schema.ForgetCandidate(mysql_addr=request.address))
 
@@ -352,13 +342,13 @@ class DatabaseServerOperations:
         """Record that a replica receives only some tables and so must not become the source. This happens before the
         replica is sent its first filtered event.
         """
-        async with self._stored.lock:
-            config = self._relay.state.source_config or SourceConfig()
-            await filtered_replicas.add_filtered_replica(self._records, config, request.server_uuid, request.user)
+        async with self.stored.lock:
+            config = self.relay.state.source_config or SourceConfig()
+            await filtered_replicas.add_filtered_replica(self.records, config, request.server_uuid, request.user)
         return ""
 
     def _require_chosen_source(self) -> None:
-        if not self._records.is_source_chosen:
+        if not self.records.is_source_chosen:
             raise UnavailableError(
                 "cannot record database servers: the relay has not pulled from a source yet",
                 hint="kingbus source status",

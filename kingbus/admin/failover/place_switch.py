@@ -7,6 +7,7 @@ the place, and that entry is ignored if the relay's log has grown since it was c
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
 import trio
@@ -46,21 +47,14 @@ OLD_SOURCE_SECONDS_MAX: Final = 2.0
 _POLL_SECONDS: Final = 0.1
 
 
+@dataclass(eq=False, kw_only=True)
 class PlaceSwitch:
     """Makes one channel go on at a place. `propose` returns once this node has applied a command."""
 
-    def __init__(
-        self,
-        *,
-        relay: ChannelBinlogReader,
-        receiver: BinlogReceiver,
-        failover: SourceFailover,
-        propose: Callable[[Command], Awaitable[None]],
-    ) -> None:
-        self._relay = relay
-        self._receiver = receiver
-        self._failover = failover
-        self._propose = propose
+    relay: ChannelBinlogReader
+    receiver: BinlogReceiver
+    failover: SourceFailover
+    propose: Callable[[Command], Awaitable[None]]
 
     async def fail_over(self, stored: SourceConfig, password: str, request: schema.Failover) -> tuple[str, list[str]]:
         """Go on at the server `request.to`. Return its address, and notes for the operator."""
@@ -76,38 +70,38 @@ class PlaceSwitch:
             accepts_unproven=request.accept_unproven,
             accepts_loss=request.accept_loss,
         )
-        before = self._receiver.records.choice(stored).address
+        before = self.receiver.records.choice(stored).address
         address = request.to or next_failover_address(list(stored.addresses), before) or before
         login = SourceLoginParameters(config=stored, address=address, password=Secret(password), is_trusted=True)
         examined, info = await self._examine(login)
         if self._is_pulling_from(info):
             return address, [self._confirm_place(info, wanted.at)]
         found = await self._search(login, info, wanted)
-        if found.outcome is not Outcome.BEHIND or not self._receiver.get_session_state().is_running:
+        if found.outcome is not Outcome.BEHIND or not self.receiver.get_session_state().is_running:
             _raise_unless_found(found)
-        old_login = self._failover.build_old_login(login, before)
-        with self._receiver.suspend_replication():
-            mark = await self._failover.wait_for_received_events_applied(stored)
+        old_login = self.failover.build_old_login(login, before)
+        with self.receiver.suspend_replication():
+            mark = await self.failover.wait_for_received_events_applied(stored)
             found = await self._wait_for_catch_up(login, info, wanted)
             is_fed = info.replication == "running" and not (examined.report.replicates_from_relay or info.unlogged)
             if address != before and not (is_fed or request.accept_loss):
                 await self._check_old_source(old_login, info, wanted)
             examined = await self._examine_again_if_outdated(login, examined, info)
-            if self._relay.state.source_config is not mark:
+            if self.relay.state.source_config is not mark:
                 raise UnavailableError("the source's settings were changed meanwhile", hint="repeating is safe")
             await self._store(examined, found, is_gap=False)
             config = copy_with_addresses(stored, [address, *(each for each in stored.addresses if each != address)])
             config.started = True
-            await self._propose(Command(source_config=config))
+            await self.propose(Command(source_config=config))
         notes = [f"the relay goes on at {found.place}", *found.notes]
         if stored.semi_sync and address != before:
             with trio.move_on_after(OLD_SOURCE_SECONDS_MAX), suppress(KingbusError):
-                notes += warn_of_waiting_commits(await self._receiver.inquiry.info(old_login), info)
-        return address, notes + await self._failover.wait_for_first_event(address, answer_at)
+                notes += warn_of_waiting_commits(await self.receiver.inquiry.info(old_login), info)
+        return address, notes + await self.failover.wait_for_first_event(address, answer_at)
 
     async def accept_gap(self, stored: SourceConfig, password: str, text: str) -> str:
         """Go on at a place of the present source after a gap, and return what was done."""
-        at, address = _parse_place("place", text), self._receiver.records.choice(stored).address
+        at, address = _parse_place("place", text), self.receiver.records.choice(stored).address
         login = SourceLoginParameters(config=stored, address=address, password=Secret(password))
         examined, info = await self._examine(login)
         if self._is_pulling_from(info):
@@ -115,7 +109,7 @@ class PlaceSwitch:
         whole = await self._search(login, info, PlaceRequest(), seconds=SEARCH_SECONDS_MAX / 2)
         if whole.outcome is Outcome.SEARCHING:
             _raise_unless_found(whole)
-        if whole.outcome is Outcome.FOUND and not (whole.meets_obstacle or is_gap_pending(self._relay.state)):
+        if whole.outcome is Outcome.FOUND and not (whole.meets_obstacle or is_gap_pending(self.relay.state)):
             raise ConflictError(
                 f"there is no gap to accept: the relay can go on at {whole.place} of {address}",
                 hint="kingbus source start",
@@ -125,20 +119,20 @@ class PlaceSwitch:
         await self._store(await self._examine_again_if_outdated(login, examined, info), found, is_gap=True)
         if stored.started:
             # This makes the receiver try again at once.
-            await self._propose(Command(source_config=stored))
+            await self.propose(Command(source_config=stored))
         later = "" if stored.started else " after `kingbus source start`"
         return "; ".join([f"the relay goes on at {found.place}{later}", *found.notes])
 
     async def _examine(self, login: SourceLoginParameters) -> tuple[ServerExamination, SourceInfo]:
         """Check everything about the server apart from the place."""
-        if self._relay.state.is_empty:
+        if self.relay.state.is_empty:
             raise ConflictError(
                 "the relay has received nothing yet, so it needs no place",
                 hint=f"kingbus source stop, kingbus source set --addr {quote_shell_word(login.address)} --start-from "
                 "earliest, kingbus source start",
             )
         context = SourceDecisionContext(is_failover=True, is_requested_by_operator=True, has_lost_place=True)
-        examined = await self._failover.examine_candidate(login, context)
+        examined = await self.failover.examine_candidate(login, context)
         decision, info = examined.source_decision, examined.report.info
         if info is None or decision.code != SourceDecisionCode.OTHER_SERVER:
             raise SourceRefusedError(decision.text, hint=decision.hint)
@@ -151,7 +145,7 @@ class PlaceSwitch:
 
         After another choice of source or place, the examination stays outdated, so that it is not stored.
         """
-        then, now = examined.relay_source_state.choice, self._receiver.records.choice(login.config)
+        then, now = examined.relay_source_state.choice, self.receiver.records.choice(login.config)
         is_same_choice = (then.address, then.server_uuid, then.place) == (now.address, now.server_uuid, now.place)
         if then.number == now.number or not is_same_choice:
             return examined
@@ -159,13 +153,13 @@ class PlaceSwitch:
         return again if answered.server_instance_key == info.server_instance_key else examined
 
     def _is_pulling_from(self, info: SourceInfo) -> bool:
-        status = self._receiver.status()
+        status = self.receiver.status()
         is_there = status.status == "running" and status.address == info.address
-        return is_there and is_current_source(info, self._relay.state.source)
+        return is_there and is_current_source(info, self.relay.state.source)
 
     def _confirm_place(self, info: SourceInfo, at: Place | None) -> str:
         """Answer a failover that has happened already. Only one to the very same place succeeds."""
-        place, text = self._relay.state.place, f"the cluster already pulls from {info.address}"
+        place, text = self.relay.state.place, f"the cluster already pulls from {info.address}"
         if place.server_uuid == info.server_uuid.lower():
             began = Place(place.ranges[-1].file_name, place.ranges[-1].start)
             text += f", where it went on at {began}"
@@ -177,7 +171,7 @@ class PlaceSwitch:
         self, login: SourceLoginParameters, info: SourceInfo, wanted: PlaceRequest, seconds: float = SEARCH_SECONDS_MAX
     ) -> PlaceVerdict:
         try:
-            return await self._receiver.inquiry.find_place(login, info, wanted, seconds=seconds)
+            return await self.receiver.inquiry.find_place(login, info, wanted, seconds=seconds)
         except KingbusError as error:
             raise SourceRefusedError(str(error), hint=error.hint) from error
 
@@ -189,7 +183,7 @@ class PlaceSwitch:
         while True:
             left = give_up_at - trio.current_time()
             found = await self._search(login, info, wanted, max(left, 1.0))
-            visible = self._relay.state.visible
+            visible = self.relay.state.visible
             # A search that was under way has compared an earlier end.
             is_outdated = found.outcome is Outcome.FOUND and found.relay_end != (visible.file, visible.position)
             if not (found.outcome is Outcome.BEHIND or is_outdated) or left <= 0:
@@ -199,7 +193,7 @@ class PlaceSwitch:
 
     async def _check_old_source(self, login: SourceLoginParameters, new: SourceInfo, wanted: PlaceRequest) -> None:
         """Refuse if the old source answers, and has a change that both the relay and the new server lack."""
-        inquiry, state, unread = self._receiver.inquiry, self._relay.state, list[tuple[int, int]]()
+        inquiry, state, unread = self.receiver.inquiry, self.relay.state, list[tuple[int, int]]()
         with trio.move_on_after(OLD_SOURCE_SECONDS_MAX), suppress(KingbusError):
             old = await inquiry.info(login)
             if is_current_source(old, state.source) and state.is_newest_file_of_current_source:
@@ -225,9 +219,9 @@ class PlaceSwitch:
         else:
             code = SourceDecisionCode.MOVED if is_gap else SourceDecisionCode.FAILOVER
             choice = derive_source_choice(known, examined.report, SourceDecision(action="change", code=code))
-        self._failover.accept_other_columns(choice, found.accepted_tables, is_new_epoch=True)
+        self.failover.accept_other_columns(choice, found.accepted_tables, is_new_epoch=True)
         try:
-            await self._receiver.records.store_place(choice, info.server_uuid, found, is_gap=is_gap)
+            await self.receiver.records.store_place(choice, info.server_uuid, found, is_gap=is_gap)
         except ConcurrentSourceChoiceUpdateError as error:
             raise UnavailableError(str(error), hint="repeating is safe") from error
         except ReplicationImpossibleError as error:

@@ -4,6 +4,7 @@ registered backup forward.
 
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -34,6 +35,7 @@ BACKUPS_PER_CHUNK: Final = 50
 _log = get_logger("admin")
 
 
+@dataclass(eq=False, kw_only=True)
 class BackupOperations:
     """The admin operations that list, register and unregister database backups, for which the binlog archive retains
     files.
@@ -44,25 +46,17 @@ class BackupOperations:
 
     TAG = "backups"
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        relays: RelayStateMachine,
-        checks: ArchiveVerifier | None,
-        backups_changed: Callable[[], Awaitable[str]] | None,
-    ) -> None:
-        self._node = node
-        self._relays = relays
-        self._checks = checks
-        self._backups_changed = backups_changed
+    node: RaftDriver
+    relays: RelayStateMachine
+    checks: ArchiveVerifier | None
+    backups_changed: Callable[[], Awaitable[str]] | None
 
     @Route("GET", "/backups", role=AdminApiRole.READ, summary="The backups")
     async def list_backups(self) -> AsyncIterator[Sequence[replies.BackupData]]:
         """Yield the registered backups sorted by name, in batches because their GTID sets may be long."""
-        noted, checks = sorted(self._relays.state.backups.items()), self._checks
-        purged = self._relays.state.purged if checks is None else checks.purged()
-        list_needed = build_needed_gtids_lister(self._relays.state, purged)
+        noted, checks = sorted(self.relays.state.backups.items()), self.checks
+        purged = self.relays.state.purged if checks is None else checks.purged()
+        list_needed = build_needed_gtids_lister(self.relays.state, purged)
         for at in range(0, len(noted), BACKUPS_PER_CHUNK):
             some = noted[at : at + BACKUPS_PER_CHUNK]
             yield await trio.to_thread.run_sync(views.describe_backups, some, list_needed)
@@ -93,7 +87,7 @@ class BackupOperations:
         Raises BadRequestError for an invalid GTID set, and ConflictError if the backup is from an unrelated server or
         the limit on backups is reached.
         """
-        state = self._relays.state
+        state = self.relays.state
         if not state.executed and state.source_config is not None and state.source_config.mode == FILE_POSITION_MODE:
             raise ConflictError(describe_need_for_gtids("noting a backup"), hint=SWITCH_GTIDS_ON_HINT)
         try:
@@ -129,7 +123,7 @@ class BackupOperations:
         """Unregister a database backup, so that the archive no longer retains binlog files for rolling it forward.
         Raises NotFoundError for an unknown name.
         """
-        if request.name not in self._relays.state.backups:
+        if request.name not in self.relays.state.backups:
             raise NotFoundError(f"no such backup: {request.name}", hint="kingbus backup list")
         note = BackupNote(name=request.name, forgotten=True)
         await self._store_backup(note)
@@ -137,8 +131,8 @@ class BackupOperations:
         return ""
 
     async def _store_backup(self, note: BackupNote) -> str:
-        await propose(self._node, self._relays.state, Command(backup_note=note))
-        return await self._backups_changed() if self._backups_changed is not None else ""
+        await propose(self.node, self.relays.state, Command(backup_note=note))
+        return await self.backups_changed() if self.backups_changed is not None else ""
 
 
 def _gtid_origin_servers(gtids: GtidSet) -> set[bytes]:

@@ -1,6 +1,7 @@
 """Asks another member about its Raft log over the peer connection, for a client that cannot reach its admin API."""
 
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Annotated, Any, Final, Literal
 
 from pydantic import BaseModel
@@ -35,23 +36,16 @@ class _Answer(BaseModel):
     data: dict[str, Any] = {}
 
 
+@dataclass(eq=False, kw_only=True)
 class MemberStorageOperations:
     """The routes of `storage` for a member that is named. `status` and `storage` give this node's own answers."""
 
     TAG = "storage"
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        transport: Transport,
-        status: Callable[[], Awaitable[replies.NodeStatusData]],
-        storage: Callable[[], RaftLogInspectionOperations],
-    ) -> None:
-        self._node = node
-        self._transport = transport
-        self._status = status
-        self._storage = storage
+    node: RaftDriver
+    transport: Transport
+    status: Callable[[], Awaitable[replies.NodeStatusData]]
+    storage: Callable[[], RaftLogInspectionOperations]
 
     @Route(
         "GET",
@@ -89,14 +83,14 @@ class MemberStorageOperations:
         return replies.StateHashData.model_validate(await self._ask(name, _Question(kind="state", last=index)))
 
     async def _ask(self, name: str, question: _Question) -> dict[str, Any]:
-        member = self._node.cluster.named(name)
+        member = self.node.cluster.named(name)
         if member is None:
             raise NotFoundError(f"the cluster has no member {name}")
-        if member.id == self._node.member_id:
+        if member.id == self.node.member_id:
             return (await self._answer(question)).model_dump()
         body = question.model_dump_json().encode()
         try:
-            reply = await self._transport.call(member.id, STORAGE_RPC_METHOD, body, timeout=STORAGE_RPC_SECONDS_MAX)
+            reply = await self.transport.call(member.id, STORAGE_RPC_METHOD, body, timeout=STORAGE_RPC_SECONDS_MAX)
         except KingbusError as error:
             raise UnavailableError(f"the member does not answer at its peer-url: {error}") from error
         if reply.status != 200:
@@ -116,10 +110,10 @@ class MemberStorageOperations:
 
     async def _answer(self, question: _Question) -> BaseModel:
         if question.kind == "hash":
-            return await self._storage().hash(question.first, question.last)
+            return await self.storage().hash(question.first, question.last)
         if question.kind == "state":
-            return await self._storage().state(question.last)
-        status = await self._status()
+            return await self.storage().state(question.last)
+        status = await self.status()
         return replies.LogExtentData(
             first_index=status.first_index,
             applied_index=status.applied_index,

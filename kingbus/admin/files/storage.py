@@ -7,6 +7,7 @@ To limit the load, each request covers only a part of the log, and requests run 
 import base64
 import struct
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Annotated, Final, Protocol
 
@@ -45,6 +46,7 @@ class RaftEntryLog(Protocol):
     def verify_segment_headers_and_footers(self, lo: int, hi: int) -> None: ...
 
 
+@dataclass(eq=False, kw_only=True)
 class RaftLogInspectionOperations:
     """The admin operations that inspect this node's Raft log.
 
@@ -54,19 +56,11 @@ class RaftLogInspectionOperations:
 
     TAG = "storage"
 
-    def __init__(
-        self,
-        *,
-        log: RaftEntryLog,
-        applied: Callable[[], int],
-        digest_at: Callable[[int], Awaitable[str | None]],
-        runner: ThreadRunner,
-    ) -> None:
-        self._log = log
-        self._applied = applied
-        self._digest_at = digest_at
-        self._runner = runner
-        self._one = trio.Lock()
+    log: RaftEntryLog
+    applied: Callable[[], int]
+    digest_at: Callable[[int], Awaitable[str | None]]
+    runner: ThreadRunner
+    _one: trio.Lock = field(default_factory=trio.Lock, init=False)
 
     @Route(
         "GET",
@@ -84,15 +78,15 @@ class RaftLogInspectionOperations:
         Raises GoneError for an index before the log's start, and NotFoundError for an index after the applied index.
         Damaged entries are reported in the reply, not as an error.
         """
-        self._check_entry_range_stored(from_index, through_index, self._applied())
+        self._check_entry_range_stored(from_index, through_index, self.applied())
         async with self._one:
-            return await self._runner(self._hash_entries, from_index, through_index)
+            return await self.runner(self._hash_entries, from_index, through_index)
 
     def _hash_entries(self, first: int, through: int) -> replies.HashData:
         total, index, whole, problem = 0, first, sha256(), None
         try:
             while index <= through and total < HASHED_PER_REQUEST_BYTES_MAX:
-                for entry in self._log.read(index, through + 1, HASH_READ_CHUNK_BYTES):
+                for entry in self.log.read(index, through + 1, HASH_READ_CHUNK_BYTES):
                     whole.update(_ENTRY_HASH_HEADER_STRUCT.pack(entry.index, entry.term, entry.type, len(entry.data)))
                     whole.update(entry.data)
                     total += len(entry.data)
@@ -103,7 +97,7 @@ class RaftLogInspectionOperations:
             problem = str(error)
         except CompactedError:
             raise GoneError(f"cannot compute the hash: Raft log entry {index} was purged meanwhile") from None
-        self._log.verify_segment_headers_and_footers(first, index)
+        self.log.verify_segment_headers_and_footers(first, index)
         return replies.HashData(
             from_index=first, next_index=index, bytes=total, sha256=whole.hexdigest(), problem=problem
         )
@@ -122,7 +116,7 @@ class RaftLogInspectionOperations:
         """
         digest: str | None = None
         with trio.move_on_after(STATE_HASH_WAIT_SECONDS_MAX) as timeout:
-            digest = await self._digest_at(index)
+            digest = await self.digest_at(index)
         if timeout.cancelled_caught:
             raise UnavailableError(f"this node has not applied Raft log index {index} yet")
         if digest is None:
@@ -146,10 +140,10 @@ class RaftLogInspectionOperations:
         reply, but at least one.
         """
         first, stop = request.from_index, request.to_index + 1
-        self._check_entry_range_stored(first, stop - 1, self._log.last_index())
+        self._check_entry_range_stored(first, stop - 1, self.log.last_index())
         async with self._one:
             try:
-                return await self._runner(self._read_raft_entries, first, stop)
+                return await self.runner(self._read_raft_entries, first, stop)
             except StorageError as error:
                 raise ConflictError(f"this node's own log is damaged at the requested Raft entries: {error}") from error
             except CompactedError, NotThereError:
@@ -163,13 +157,13 @@ class RaftLogInspectionOperations:
                 type=int(entry.type),
                 data=base64.b64encode(entry.data).decode("ascii"),
             )
-            for entry in self._log.read(first, stop, RAFT_ENTRIES_REPLY_BYTES_MAX)
+            for entry in self.log.read(first, stop, RAFT_ENTRIES_REPLY_BYTES_MAX)
         ]
 
     def _check_entry_range_stored(self, first: int, last: int, end: int) -> None:
-        if first < self._log.first_index():
+        if first < self.log.first_index():
             raise GoneError(
-                f"Raft log entry {first} was purged; on this node the log begins at {self._log.first_index()}"
+                f"Raft log entry {first} was purged; on this node the log begins at {self.log.first_index()}"
             )
         if not first <= last <= end:
             raise NotFoundError(

@@ -5,7 +5,7 @@ startup generates one; the first leader's certificate is then stored and adopted
 """
 
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Protocol
 
@@ -30,6 +30,7 @@ class CertificateConsumer(Protocol):
         """Present this TLS certificate to clients from the next connection on."""
 
 
+@dataclass(eq=False, kw_only=True)
 class ListenerCertificate:
     """Provides the TLS certificate that every node presents to replicas. The leader creates and renews the certificate
     in the Raft log, and each node installs it from there.
@@ -38,26 +39,15 @@ class ListenerCertificate:
     only when it is due by `proven_time`.
     """
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        keys: ClusterKeyDistributor,
-        state: Callable[[], RelayState],
-        announce: Callable[[ServerCertificate], Awaitable[None]],
-        listeners: CertificateConsumer,
-        runner: ThreadRunner,
-        proven_time: Callable[[], float],
-    ) -> None:
-        self._proven_time = proven_time
-        self._node = node
-        self._keys = keys
-        self._state = state
-        self._announce = announce
-        self._listeners = listeners
-        self._runner = runner
-        self._shown: GeneratedCertificate | None = None
-        self._taken: ServerCertificate | None = None
+    node: RaftDriver
+    keys: ClusterKeyDistributor
+    state: Callable[[], RelayState]
+    announce: Callable[[ServerCertificate], Awaitable[None]]
+    listeners: CertificateConsumer
+    runner: ThreadRunner
+    proven_time: Callable[[], float]
+    _shown: GeneratedCertificate | None = field(default=None, init=False)
+    _taken: ServerCertificate | None = field(default=None, init=False)
 
     async def install_or_generate_certificate(self) -> None:
         """Install the TLS certificate that the Raft log stores for the replica ports, or generate one if there is none
@@ -65,24 +55,24 @@ class ListenerCertificate:
         """
         await self._install_stored_certificate()
         if self._shown is None:
-            await self._install_on_listeners(await self._runner(GeneratedCertificate.generate_first, _utc_now()))
+            await self._install_on_listeners(await self.runner(GeneratedCertificate.generate_first, _utc_now()))
 
     async def maintain_certificate(self) -> None:
         """Install the cluster's TLS certificate for replica connections from the Raft log. On the leader, also store
         the certificate if it is missing there, re-encrypt it after a key rotation, or renew it before it expires.
         """
         await self._install_stored_certificate()
-        secret, shown = self._keys.secret, self._shown
-        if secret is None or shown is None or not self._node.leadership.is_ready:
+        secret, shown = self.keys.secret, self._shown
+        if secret is None or shown is None or not self.node.leadership.is_ready:
             return
-        if self._state().server_certificate is None:
-            await self._announce(shown.to_encrypted_record(secret))
+        if self.state().server_certificate is None:
+            await self.announce(shown.to_encrypted_record(secret))
             _log.info("the cluster has a certificate for its listeners")
         elif self._taken is not None and self._taken.key.key_id != secret.key_id:
-            await self._announce(replace(shown, number=shown.number + 1).to_encrypted_record(secret))
-        elif self._taken is not None and shown.is_due_for_renewal(datetime.fromtimestamp(self._proven_time(), UTC)):
-            renewed = await self._runner(shown.generate_renewed_certificate, _utc_now())
-            await self._announce(renewed.to_encrypted_record(secret))
+            await self.announce(replace(shown, number=shown.number + 1).to_encrypted_record(secret))
+        elif self._taken is not None and shown.is_due_for_renewal(datetime.fromtimestamp(self.proven_time(), UTC)):
+            renewed = await self.runner(shown.generate_renewed_certificate, _utc_now())
+            await self.announce(renewed.to_encrypted_record(secret))
             _log.info("the certificate of the listeners was renewed", number=renewed.number)
         await self._install_stored_certificate()
 
@@ -90,7 +80,7 @@ class ListenerCertificate:
         """Install the TLS certificate from the Raft log, if there is one and this node has the cluster key to decrypt
         it.
         """
-        stored, secret = self._state().server_certificate, self._keys.secret
+        stored, secret = self.state().server_certificate, self.keys.secret
         if stored is None or stored is self._taken or secret is None:
             return
         try:
@@ -103,7 +93,7 @@ class ListenerCertificate:
         self._taken = stored
 
     async def _install_on_listeners(self, made: GeneratedCertificate) -> None:
-        await self._listeners.show(made)
+        await self.listeners.show(made)
         self._shown = made
 
 

@@ -4,6 +4,7 @@ leadership.
 
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 import trio
@@ -65,6 +66,7 @@ def _was_member_replaced(applied: AppliedRaftState, body: Any) -> bool:
     return by is not None and not by.learner
 
 
+@dataclass(eq=False, kw_only=True)
 class MemberOperations:
     """The admin operations that list and change the nodes of the Raft cluster.
 
@@ -74,32 +76,17 @@ class MemberOperations:
 
     TAG = "members"
 
-    def __init__(
-        self,
-        *,
-        name: str,
-        node: RaftDriver,
-        relays: RelayStateMachine,
-        keys: ClusterKeyDistributor,
-        dial_back: Callable[..., Awaitable[None]],
-        drain: Callable[[int], Awaitable[None]],
-        guards: Callable[[], Sequence[GuardOperations]],
-        forward: Forward,
-        audit: AuditLogWriter,
-        renewal: MemberReplacement,
-        source_problems: Callable[[], Iterable[Problem]],
-    ) -> None:
-        self._source_problems = source_problems
-        self._renewal = renewal
-        self._node = node
-        self._relays = relays
-        self._keys = keys
-        self._dial_back = dial_back
-        self._name = name
-        self._drain = drain
-        self._guards = guards
-        self._forward = forward
-        self._audit = audit
+    name: str
+    node: RaftDriver
+    relays: RelayStateMachine
+    keys: ClusterKeyDistributor
+    dial_back: Callable[..., Awaitable[None]]
+    drain: Callable[[int], Awaitable[None]]
+    guards: Callable[[], Sequence[GuardOperations]]
+    forward: Forward
+    audit: AuditLogWriter
+    renewal: MemberReplacement
+    source_problems: Callable[[], Iterable[Problem]]
 
     @Route(
         "GET",
@@ -110,7 +97,7 @@ class MemberOperations:
         reveals_no_table_data=True,
     )
     def cluster(self) -> list[replies.ClusterMemberData]:
-        return views.describe_members_with_status(self._node.cluster, self._relays.state, self._node.status())
+        return views.describe_members_with_status(self.node.cluster, self.relays.state, self.node.status())
 
     @Route(
         "GET",
@@ -121,22 +108,22 @@ class MemberOperations:
         reveals_no_table_data=True,
     )
     def list_members(self) -> list[replies.MemberData]:
-        return views.describe_members(self._node.cluster, self._relays.state)
+        return views.describe_members(self.node.cluster, self.relays.state)
 
     def _member_list_as_json(self) -> list[dict[str, Any]]:
         return [member.model_dump(by_alias=True) for member in self.list_members()]
 
     def _find_member(self, name: str) -> Member:
-        return self._node.cluster.find(name)
+        return self.node.cluster.find(name)
 
     def _check_new_leader_can_replicate(self) -> None:
         """Raise ConflictError if the source currently refuses the relay's login. The present leader may still have a
         working connection, but a new leader would have to log in again and could not replicate.
         """
-        for each in self._source_problems():
+        for each in self.source_problems():
             if get_problem_kind(each.code).may_mean_refused_login:
                 raise ConflictError(
-                    f"the node {self._name} must keep leading the cluster, because {each.text}", hint=each.advice
+                    f"the node {self.name} must keep leading the cluster, because {each.text}", hint=each.advice
                 )
 
     def _resolve_wildcard_peer_url(self, request: schema.AddMember, call: HttpRequestContext) -> schema.AddMember:
@@ -163,7 +150,7 @@ class MemberOperations:
         its request.
         """
         is_added = await self.validate_joining_member(request)
-        await revoke_join_tokens_used_by_name(self._node, self._relays, request.name)
+        await revoke_join_tokens_used_by_name(self.node, self.relays, request.name)
         return await self.add_validated_member(request, is_added=is_added)
 
     async def validate_joining_member(self, request: schema.AddMember) -> bool:
@@ -173,8 +160,8 @@ class MemberOperations:
         await self._require_joiner_has_cluster_key(request)
         if not request.dial_back:
             return False
-        await self._dial_back(request.peer_url, name=request.name, token=request.dial_back)
-        known = self._node.cluster.named(request.name)
+        await self.dial_back(request.peer_url, name=request.name, token=request.dial_back)
+        known = self.node.cluster.named(request.name)
         if known is None or normalize_url(request.peer_url) not in known.peer_urls:
             return False
         _require_same_role_on_join_retry(request, known)
@@ -185,7 +172,7 @@ class MemberOperations:
         if is_added:
             return self._member_list_as_json()
         admin_urls = [request.admin_url] if request.admin_url is not None else []
-        member = await self._node.membership.add(
+        member = await self.node.membership.add(
             request.name,
             [request.peer_url],
             admin_urls,
@@ -201,8 +188,8 @@ class MemberOperations:
         """
         if not request.key_id:
             return
-        announced = self._relays.state.cluster_key
-        key_id = announced.key_id if announced is not None else (await self._keys.wait_for_cluster_key()).key_id
+        announced = self.relays.state.cluster_key
+        key_id = announced.key_id if announced is not None else (await self.keys.wait_for_cluster_key()).key_id
         if request.key_id != key_id:
             raise ConflictError(
                 f"{request.name} has cluster key {request.key_id}, but the cluster has {key_id}",
@@ -225,7 +212,7 @@ class MemberOperations:
             # The member already has the requested peer URL, perhaps from an earlier attempt, so there is nothing to
             # change.
             return self._member_list_as_json()
-        await self._node.membership.update(member.id, [request.new_peer_url])
+        await self.node.membership.update(member.id, [request.new_peer_url])
         _log.info("member moved", name=member.name, peer_url=request.new_peer_url)
         return self._member_list_as_json()
 
@@ -234,13 +221,13 @@ class MemberOperations:
         """Have the node and the guards send a member's replicas to other nodes, before the block removes it."""
         with contextlib.ExitStack() as stack:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._drain, member.id)
-                for guards in self._guards():
+                nursery.start_soon(self.drain, member.id)
+                for guards in self.guards():
                     stack.enter_context(guards.departures.announcing(member.id))
                     nursery.start_soon(guards.departures.wait_for_moves, guards.are_awaited)
             yield
         with contextlib.suppress(KingbusError, ProposalDroppedError):  # The removal has succeeded all the same.
-            for guards in self._guards():
+            for guards in self.guards():
                 await guards.departures.keep_address(member)
 
     async def _audit_own_removal(
@@ -250,9 +237,9 @@ class MemberOperations:
         can no longer write to the audit log.
         """
         member_id = request.id if isinstance(request, schema.RemoveMember) else None
-        own_id = schema.member_id_text(self._node.status().member_id)
-        if (member_id == own_id) if member_id else (request.name == self._name):
-            await self._audit.record_request(
+        own_id = schema.member_id_text(self.node.status().member_id)
+        if (member_id == own_id) if member_id else (request.name == self.name):
+            await self.audit.record_request(
                 who=call.caller.name,
                 address=call.host or "",
                 action=call.action,
@@ -274,17 +261,17 @@ class MemberOperations:
     async def remove(self, request: schema.RemoveMember) -> list[dict[str, Any]]:
         if request.id is not None:
             what = f"member {request.name!r} with id {request.id}"
-            member = self._node.cluster.require(int(request.id, 16), what=what)
+            member = self.node.cluster.require(int(request.id, 16), what=what)
         else:
             member = self._find_member(request.name)
         if request.peer_url is not None and normalize_url(request.peer_url) not in member.peer_urls:
             raise NotFoundError(f"member {member.name} has no peer URL {request.peer_url}")
-        if member.name == self._name:
+        if member.name == self.name:
             self._check_new_leader_can_replicate()
         # Check that the member may be removed before its replicas are sent to other nodes.
-        await self._node.membership.check_removal(member.id)
+        await self.node.membership.check_removal(member.id)
         async with self._moving_replicas_off(member):
-            await self._node.membership.remove(member.id)
+            await self.node.membership.remove(member.id)
         _log.info("member removed", name=member.name, id=f"{member.id:x}")
         return self._member_list_as_json()
 
@@ -301,7 +288,7 @@ class MemberOperations:
         if member.learner:
             # Ignore the error if the learner has become a voter by itself while this request waited.
             with contextlib.suppress(NotALearnerError):
-                await self._node.membership.promote(member.id)
+                await self.node.membership.promote(member.id)
                 _log.info("member promoted", name=member.name)
         return self._member_list_as_json()
 
@@ -317,10 +304,10 @@ class MemberOperations:
         member = self._find_member(request.name)
         if member.learner:
             return self._member_list_as_json()
-        if member.name == self._name:
+        if member.name == self.name:
             self._check_new_leader_can_replicate()
         with contextlib.suppress(NotAVoterError):
-            await self._node.membership.demote(member.id)
+            await self.node.membership.demote(member.id)
             _log.info("member demoted", name=member.name)
         return self._member_list_as_json()
 
@@ -328,7 +315,7 @@ class MemberOperations:
         self, request: schema.ReplaceMember, call: HttpRequestContext
     ) -> schema.ReplaceMember:
         if request.new_name is None:
-            return self._renewal.add_member_details_to_request(request)
+            return self.renewal.add_member_details_to_request(request)
         await self._audit_own_removal(request, call)
         return request
 
@@ -348,18 +335,18 @@ class MemberOperations:
     )
     async def replace(self, request: schema.ReplaceMember) -> list[dict[str, Any]]:
         if request.new_name is None:
-            await self._renewal.replace_with_empty_node(request)
+            await self.renewal.replace_with_empty_node(request)
             return self._member_list_as_json()
         replaced = self._find_member(request.name)
-        if replaced.name == self._name:
+        if replaced.name == self.name:
             self._check_new_leader_can_replicate()
-        await revoke_join_tokens_used_by_name(self._node, self._relays, request.new_name)
+        await revoke_join_tokens_used_by_name(self.node, self.relays, request.new_name)
         peer_urls = [request.peer_url] if request.peer_url is not None else []
         admin_urls = [request.admin_url] if request.admin_url is not None else []
         if not peer_urls:
             self._find_member(request.new_name)  # A mistyped name should move no replica.
         async with self._moving_replicas_off(replaced):
-            member = await self._node.membership.replace(replaced.id, request.new_name, peer_urls, admin_urls)
+            member = await self.node.membership.replace(replaced.id, request.new_name, peer_urls, admin_urls)
         _log.info("member replaced", name=replaced.name, by=member.name, id=f"{member.id:x}")
         return self._member_list_as_json()
 
@@ -377,10 +364,10 @@ class MemberOperations:
         target = self._find_member(request.name) if request.name else None
         if target is not None and target.learner:
             raise ConflictError(f"member {target.name} is a learner and cannot lead")
-        if target is None or target.name != self._name:
+        if target is None or target.name != self.name:
             self._check_new_leader_can_replicate()
-        leader_id = await self._node.handover.transfer(target.id if target else None)
-        leader = self._node.cluster.require(leader_id)
+        leader_id = await self.node.handover.transfer(target.id if target else None)
+        leader = self.node.cluster.require(leader_id)
         data = replies.LeaderData(id=schema.member_id_text(leader.id), name=leader.name)
         return data.model_dump(by_alias=True)
 
@@ -388,7 +375,7 @@ class MemberOperations:
         """Store the attributes that this node publishes about itself, such as its version and admin URLs, in the Raft
         log, and wait until they are applied here.
         """
-        await self._forward("PUT", SET_MEMBER_ATTRIBUTES_PATH, attributes)
+        await self.forward("PUT", SET_MEMBER_ATTRIBUTES_PATH, attributes)
 
     @ForwardedLeaderOperation("PUT", SET_MEMBER_ATTRIBUTES_PATH)
     async def set_attributes(self, body: object) -> str:
@@ -396,9 +383,9 @@ class MemberOperations:
         admin URLs.
         """
         attributes = unpacked(body, MemberAttributes())
-        self._node.cluster.require(attributes.member_id)
-        carry_over_login_requirement(attributes, self._relays.state.members.get(attributes.member_id))
-        await propose(self._node, self._relays.state, Command(member_attributes=attributes))
+        self.node.cluster.require(attributes.member_id)
+        carry_over_login_requirement(attributes, self.relays.state.members.get(attributes.member_id))
+        await propose(self.node, self.relays.state, Command(member_attributes=attributes))
         return ""
 
 

@@ -10,6 +10,7 @@ import contextlib
 import json
 import secrets
 import ssl
+from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -64,6 +65,7 @@ _CREATE_TOKEN_HINT: Final = "create another one: kingbus token create"
 _log = get_logger("admin")
 
 
+@dataclass(eq=False, kw_only=True)
 class JoinTokenOperations:
     """The admin operations for the one-time tokens with which new nodes join the cluster.
 
@@ -73,29 +75,19 @@ class JoinTokenOperations:
 
     TAG = "members"
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        relays: RelayStateMachine,
-        keys: ClusterKeyDistributor,
-        members: MemberOperations,
-        forward: Forward,
-        encrypts: bool,
-    ) -> None:
-        self._node = node
-        self._relays = relays
-        self._keys = keys
-        self._members = members
-        self._forward = forward
-        self._encrypts = encrypts
+    node: RaftDriver
+    relays: RelayStateMachine
+    keys: ClusterKeyDistributor
+    members: MemberOperations
+    forward: Forward
+    encrypts: bool
 
     @Route("GET", _JOIN_TOKENS_PATH, role=AdminApiRole.READ, summary="The join tokens, without their secrets")
     def list_tokens(self) -> list[replies.TokenData]:
         """List the join tokens, newest first."""
-        tokens = self._relays.state.join_tokens.values()
+        tokens = self.relays.state.join_tokens.values()
         newest = sorted(tokens, key=lambda each: (-each.created, each.id))
-        now = read_voters_time(self._node)
+        now = read_voters_time(self.node)
         return [views.describe_join_token(each, now) for each in newest]
 
     @Route(
@@ -113,7 +105,7 @@ class JoinTokenOperations:
         secret = None if request.secret_hash else new_secret()
         if secret is not None:
             request = request.model_copy(update={"secret_hash": hash_of(secret)})
-        stored = await self._forward("POST", _JOIN_TOKENS_PATH, request.model_dump())
+        stored = await self.forward("POST", _JOIN_TOKENS_PATH, request.model_dump())
         token = None
         if secret is not None:
             token = TokenText(fingerprint=stored["fingerprint"], secret=secret).reveal()
@@ -124,13 +116,13 @@ class JoinTokenOperations:
         """On the leader, write a new join token's hash and expiry time to the Raft log, and return the token's
         description. Repeating the call with the same secret is safe.
         """
-        if not self._encrypts:
+        if not self.encrypts:
             raise ConflictError(
                 "a node that joins with a token gets the cluster key over TLS, but tls.peer.mode is disabled",
                 hint="join without a token: kingbus join --token-file",
             )
-        authority = (await wait_for_current_and_former_cas(self._keys)).trusted_authorities.authority
-        now = int(read_voters_time(self._node))
+        authority = (await wait_for_current_and_former_cas(self.keys)).trusted_authorities.authority
+        now = int(read_voters_time(self.node))
         token = JoinToken(
             id=id_of(request.secret_hash),
             secret_hash=bytes.fromhex(request.secret_hash),
@@ -138,7 +130,7 @@ class JoinTokenOperations:
             created=now,
             expires=now + request.ttl,
         )
-        if reason := describe_exceeded_token_limit(self._relays.state, token):
+        if reason := describe_exceeded_token_limit(self.relays.state, token):
             raise ConflictError(reason, hint="revoke join tokens that are no longer needed: kingbus token revoke ID")
         await self._propose_join_token(token)
         _log.info("join token created", id=token.id, learner=token.learner)
@@ -157,7 +149,7 @@ class JoinTokenOperations:
     )
     async def revoke(self, request: schema.NameToken) -> str:
         """Revoke a join token, so that no node can join the cluster with it. Raises NotFoundError for an unknown id."""
-        if request.id not in self._relays.state.join_tokens:
+        if request.id not in self.relays.state.join_tokens:
             raise NotFoundError(f"no such join token: {request.id}", hint="kingbus token list")
         await self._propose_join_token(JoinToken(id=request.id, revoked=True))
         _log.info("join token revoked", id=request.id)
@@ -183,11 +175,11 @@ class JoinTokenOperations:
         cluster before it sends its join token's secret.
         """
         self._find_join_token(request.id)
-        lineage = await wait_for_current_and_former_cas(self._keys)
-        leader_id = self._node.status().leader_id
-        members = sorted(self._node.cluster, key=lambda each: each.id != leader_id)
+        lineage = await wait_for_current_and_former_cas(self.keys)
+        leader_id = self.node.status().leader_id
+        members = sorted(self.node.cluster, key=lambda each: each.id != leader_id)
         return {
-            "cluster_id": f"{self._node.cluster.cluster_id:x}",
+            "cluster_id": f"{self.node.cluster.cluster_id:x}",
             "authority": lineage.trusted_authorities.authority.certificate(),
             "former": [
                 [ssl.DER_cert_to_PEM_cert(der) for der in (each.certificate, each.successor_certificate)]
@@ -215,20 +207,20 @@ class JoinTokenOperations:
         token = self._require_usable_token(request)
         learner = token.learner or request.member.learner
         member = request.member.model_copy(update={"learner": learner, "promote": not learner})
-        is_added = await self._members.validate_joining_member(member)
+        is_added = await self.members.validate_joining_member(member)
         if not is_added:
             self.check_name_and_url_unused(member)
         used = copy_protobuf_message(token)
         if not token.used_by:
             used.used_by, used.peer_url = member.name, normalize_url(member.peer_url)
-            used.members_index = self._node.cluster.index
+            used.members_index = self.node.cluster.index
             await self._propose_join_token(used)
-            if self._relays.state.join_tokens.get(token.id) != used:
+            if self.relays.state.join_tokens.get(token.id) != used:
                 # Our write to mark the join token as used had no effect, because another node used the token first or
                 # it was revoked. Validate the token again to raise the matching error.
                 self._require_usable_token(request)
             _log.info("join token used", id=token.id, member=member.name)
-        return await self._members.add_validated_member(member, is_added=is_added)
+        return await self.members.add_validated_member(member, is_added=is_added)
 
     def check_name_and_url_unused(self, request: schema.AddMember) -> None:
         """Raise MembershipError if another cluster member already has the joining node's name or peer URL. This is
@@ -238,10 +230,10 @@ class JoinTokenOperations:
         # Ignore a Raft membership change that is still in progress (a joint configuration), because it will soon be
         # complete.
         with contextlib.suppress(JointConfigurationError):
-            self._node.cluster.check(MemberChange(kind=ChangeKind.ADD, member=member))
+            self.node.cluster.check(MemberChange(kind=ChangeKind.ADD, member=member))
 
     def _find_join_token(self, token_id: str) -> JoinToken:
-        token = self._relays.state.join_tokens.get(token_id)
+        token = self.relays.state.join_tokens.get(token_id)
         if token is None:
             raise NotFoundError(
                 f"this cluster has no join token {token_id}: it was revoked, or belongs to another cluster",
@@ -258,7 +250,7 @@ class JoinTokenOperations:
             raise NotFoundError(f"the secret does not match join token {token.id}", hint=_CREATE_TOKEN_HINT)
         if token.used_by and not self._is_retry_by_same_node(token, request.member):
             raise GoneError(f"join token {token.id} was used by {token.used_by}", hint=_CREATE_TOKEN_HINT)
-        if token.expires <= read_voters_time(self._node):
+        if token.expires <= read_voters_time(self.node):
             at = schema.time_text(token.expires)
             raise GoneError(f"join token {token.id} expired at {at}", hint=_CREATE_TOKEN_HINT)
         return token
@@ -269,15 +261,15 @@ class JoinTokenOperations:
         """
         if (token.used_by, token.peer_url) != (member.name, normalize_url(member.peer_url)):
             return False
-        known = self._node.cluster.named(member.name)
+        known = self.node.cluster.named(member.name)
         # The join token is marked as used, but its node is not a member. Allow a retry only if the membership has not
         # changed since, or else a node that was added and then removed could rejoin with the same token.
         if known is None:
-            return self._node.cluster.index == token.members_index
-        return known.id not in self._relays.state.members
+            return self.node.cluster.index == token.members_index
+        return known.id not in self.relays.state.members
 
     async def _propose_join_token(self, token: JoinToken) -> None:
-        await propose(self._node, self._relays.state, Command(join_token=token))
+        await propose(self.node, self.relays.state, Command(join_token=token))
 
 
 class JoinCallHandler:

@@ -7,6 +7,7 @@ nobody can fetch the key in the new member's name.
 
 import json
 from base64 import b64decode, b64encode
+from dataclasses import dataclass
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -61,49 +62,40 @@ def _purpose(member: str) -> str:
     return f"request to join: {member}"
 
 
+@dataclass(eq=False, kw_only=True)
 class ListedNodeAdmission:
     """Answers such a node at any member, and adds it at the leader."""
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        keys: ClusterKeyDistributor,
-        members: MemberOperations,
-        tokens: JoinTokenOperations,
-        forward: Forward,
-        audit: AuditLogWriter,
-    ) -> None:
-        self._node = node
-        self._keys = keys
-        self._members = members
-        self._tokens = tokens
-        self._forward = forward
-        self._audit = audit
+    node: RaftDriver
+    keys: ClusterKeyDistributor
+    members: MemberOperations
+    tokens: JoinTokenOperations
+    forward: Forward
+    audit: AuditLogWriter
 
     async def handle_join_request(self, _caller: int, body: bytes) -> bytes:
         try:
-            member = decode_join_request(body, await self._keys.wait_for_cluster_key())
-            was_added = await self._forward("POST", _ADMIT_PATH, member.model_dump(mode="json", exclude_unset=True))
+            member = decode_join_request(body, await self.keys.wait_for_cluster_key())
+            was_added = await self.forward("POST", _ADMIT_PATH, member.model_dump(mode="json", exclude_unset=True))
         except CallRefusedError:
             raise
         except KingbusError as error:
             raise CallRefusedError(status_of(error), error.explain()) from error
         if was_added:
             details = json.dumps({"name": member.name, "peer_url": member.peer_url})
-            await self._audit.record_request(who="(cluster key)", address="", action="join", details=details)
+            await self.audit.record_request(who="(cluster key)", address="", action="join", details=details)
         return b""
 
     @ForwardedLeaderOperation("POST", _ADMIT_PATH, needs_peer_port=True)
     async def admit_listed(self, request: schema.AddMember) -> bool:
         """Add the node as a learner that will be promoted, unless it is a member. Return whether it was added."""
-        known = self._node.cluster.named(request.name)
+        known = self.node.cluster.named(request.name)
         if known is not None and normalize_url(request.peer_url) in known.peer_urls:
             return False
         # The node repeats a refused request, which must not leave a token behind each time.
-        await self._members.validate_joining_member(request)
-        self._tokens.check_name_and_url_unused(request)
+        await self.members.validate_joining_member(request)
+        self.tokens.check_name_and_url_unused(request)
         secret_hash = hash_of(new_secret())
-        await self._tokens.store(schema.CreateToken(ttl=_TOKEN_SECONDS, secret_hash=secret_hash))
-        await self._tokens.admit(schema.AdmitMember(secret_hash=secret_hash, member=request))
+        await self.tokens.store(schema.CreateToken(ttl=_TOKEN_SECONDS, secret_hash=secret_hash))
+        await self.tokens.admit(schema.AdmitMember(secret_hash=secret_hash, member=request))
         return True

@@ -7,6 +7,7 @@ anyway. An interrupted request can be repeated.
 
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass, field
 
 import trio
 
@@ -30,30 +31,23 @@ from kingbus.transport.transport import Transport
 _log = get_logger("admin")
 
 
+@dataclass(eq=False, kw_only=True)
 class MemberReplacement:
     """Carries out `kingbus member replace`, which replaces a cluster node that lost its data by an empty node of the
     same name. `states` returns the states of all replication channels.
     """
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        relays: RelayStateMachine,
-        transport: Transport,
-        states: Callable[[], Iterable[RelayState]],
-    ) -> None:
-        self._node = node
-        self._relays = relays
-        self._transport = transport
-        self._states = states
-        self._lock = trio.Lock()
+    node: RaftDriver
+    relays: RelayStateMachine
+    transport: Transport
+    states: Callable[[], Iterable[RelayState]]
+    _lock: trio.Lock = field(default_factory=trio.Lock, init=False)
 
     def add_member_details_to_request(self, request: schema.ReplaceMember) -> schema.ReplaceMember:
         """Add the id, Raft role and URLs of the node being replaced to the request. If the request is resent after the
         node was already removed, the leader can still add its replacement.
         """
-        member = self._node.cluster.named(request.name)
+        member = self.node.cluster.named(request.name)
         if member is None:
             return request
         known = {
@@ -69,7 +63,7 @@ class MemberReplacement:
         its place. Raises ConflictError if the node is still up, and other KingbusErrors if a membership change fails.
         """
         async with self._lock:
-            cluster = self._node.cluster
+            cluster = self.node.cluster
             urls = normalize_urls([request.peer_url] if request.peer_url is not None else [])
             admin_urls = [request.admin_url] if request.admin_url is not None else []
             former_id = int(request.id or "0", 16)
@@ -95,7 +89,7 @@ class MemberReplacement:
             elif (owner := cluster.at(urls[0])) is not None:
                 raise DuplicateMemberError(f"peer URL {urls[0]} belongs to {owner.name}")
             await self._require_member_is_down(old)
-            await self._node.membership.remove(old.id)
+            await self.node.membership.remove(old.id)
             new = await self._add_replacement_member(
                 old.name, urls, admin_urls or old.admin_urls, votes=_is_or_will_be_voter(old)
             )
@@ -104,8 +98,8 @@ class MemberReplacement:
     async def _add_replacement_member(
         self, name: str, urls: Iterable[str], admin_urls: Iterable[str], *, votes: bool
     ) -> Member:
-        await revoke_join_tokens_used_by_name(self._node, self._relays, name)
-        member = await self._node.membership.add(name, list(urls), list(admin_urls), learner=True, promote=votes)
+        await revoke_join_tokens_used_by_name(self.node, self.relays, name)
+        member = await self.node.membership.add(name, list(urls), list(admin_urls), learner=True, promote=votes)
         _log.info("member replaced", name=name, id=f"{member.id:x}")
         return member
 
@@ -113,18 +107,18 @@ class MemberReplacement:
         """Return whether an earlier `member replace` added this member, and its empty node has not started or caught up
         yet. A repeated request then has nothing to do.
         """
-        if not is_replacement_member(member, self._node.cluster):
+        if not is_replacement_member(member, self.node.cluster):
             return False
-        active = self._node.peers.active()
+        active = self.node.peers.active()
         if member.id in active:
             return member.promote
-        if member.id in self._relays.state.members or self._node.peers.was_heard(member.id):
+        if member.id in self.relays.state.members or self.node.peers.was_heard(member.id):
             return False
         # Ask the other nodes whether this member has ever been running. A node that has seen it would refuse an empty
         # node under the same member id, so the member must then be replaced again.
-        for other in active - {self._node.member_id}:
+        for other in active - {self.node.member_id}:
             with suppress(KingbusError, ValueError):
-                reply = await self._transport.call(other, CLUSTER_INFO_RPC_METHOD, timeout=PEER_QUERY_SECONDS_MAX)
+                reply = await self.transport.call(other, CLUSTER_INFO_RPC_METHOD, timeout=PEER_QUERY_SECONDS_MAX)
                 if member.id in ClusterInfoReply.decode(reply.body).bootstrapped:
                     return False
         return True
@@ -133,7 +127,7 @@ class MemberReplacement:
         """Raise ConflictError if the node that is to be replaced is still running. Wait up to two election timeouts
         first, because a node that was just stopped still appears to be up.
         """
-        node = self._node
+        node = self.node
         if member.id != node.member_id:
             with trio.move_on_after(2 * node.settings.election_seconds):
                 while member.id in node.peers.active() or not node.peers.can_judge_liveness:
@@ -146,13 +140,13 @@ class MemberReplacement:
         )
 
     async def _copy_listener_configs(self, old_id: int, new: Member) -> None:
-        if old_id not in self._node.cluster.removed:
+        if old_id not in self.node.cluster.removed:
             return
-        for state in self._states():
+        for state in self.states():
             if (stored := state.servers.get(old_id)) is not None and new.id not in state.servers:
                 config = copy_protobuf_message(stored)
                 config.member_id = new.id
-                await propose(self._node, self._relays.state, Command(server_config=config))
+                await propose(self.node, self.relays.state, Command(server_config=config))
 
 
 def _is_or_will_be_voter(member: Member) -> bool:

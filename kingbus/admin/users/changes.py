@@ -215,6 +215,7 @@ class _ResolvedAccount:
     is_node_local: bool
 
 
+@dataclass(eq=False, kw_only=True)
 class UserOperations:
     """The admin API routes that list, create, change and drop user accounts. They run on the node that received the
     request, and forward changes to the leader.
@@ -225,28 +226,18 @@ class UserOperations:
 
     TAG = "users"
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        states: Callable[[], Mapping[str, RelayState]],
-        checker: Callable[[str], CaptureChecker],
-        forward: Forward,
-        keys: ClusterKeyDistributor,
-        store_server: Callable[[ServerConfig], Awaitable[None]],
-    ) -> None:
-        self._node = node
-        self._states = states
-        self._checker = checker
-        self._forward = forward
-        self._keys = keys
-        self._store_server = store_server
+    node: RaftDriver
+    states: Callable[[], Mapping[str, RelayState]]
+    checker: Callable[[str], CaptureChecker]
+    forward: Forward
+    keys: ClusterKeyDistributor
+    store_server: Callable[[ServerConfig], Awaitable[None]]
 
     @Route("GET", "/users", name="list_users", role=AdminApiRole.ADMIN, summary="List the users that may log in")
     def all(self, channel: ChannelName = "") -> list[replies.UserData]:
         """List the users that may log in, sorted by name. With a channel, list only the users bound to it."""
-        names = {number: name for name, number in self._states()[""].channels.items()}
-        users = self._states()[""].users
+        names = {number: name for name, number in self.states()[""].channels.items()}
+        users = self.states()[""].users
         found = [
             _describe_user(user, names.get(user.channel, ""))
             for _, user in sorted(users.items())
@@ -361,7 +352,7 @@ class UserOperations:
     async def store_user_of_files(self, request: schema.CreateUser, changed: Collection[str]) -> list[str]:
         """Create a user of the configuration's `users`, or set its `changed` fields. Warns and raises like `create`."""
         name, password = request.name, request.password or ""
-        stored = self._states()[""].users.get(name)
+        stored = self.states()[""].users.get(name)
         if stored is not None and not stored.is_of_files:
             raise ConflictError(
                 f"user {name} was made by a command, and is left alone",
@@ -396,7 +387,7 @@ class UserOperations:
 
     async def drop_user_of_files(self, name: str) -> None:
         """Drop a user that has left the configuration's `users`, unless a command has made it."""
-        stored = self._states()[""].users.get(name)
+        stored = self.states()[""].users.get(name)
         if stored is not None and stored.is_of_files:
             users = [schema.ChangedUser(name=name)]
             await self._send_change_to_leader(
@@ -433,7 +424,7 @@ class UserOperations:
                     "at the source to use it with",
                     hint="name one: --queries-as SOURCE_USER",
                 )
-            sealed = (await self._keys.wait_for_cluster_key()).encrypt_text(
+            sealed = (await self.keys.wait_for_cluster_key()).encrypt_text(
                 request.queries_password, FORWARDING_PASSWORD_CIPHER_CONTEXT
             )
             account = SourceAccount(user=user, password=sealed, id=secrets.token_bytes(8))
@@ -447,15 +438,15 @@ class UserOperations:
     ) -> list[str]:
         """Return the warnings about the user that `order` would make of `stored`, or raise TableListError."""
         user = capture.apply_tables_and_queries_as(copy_protobuf_message(stored), order)
-        names = {number: name for name, number in self._states()[""].channels.items()}
-        return await self._checker(request.channel or names.get(stored.channel, "")).check_change(
+        names = {number: name for name, number in self.states()[""].channels.items()}
+        return await self.checker(request.channel or names.get(stored.channel, "")).check_change(
             user,
             accepted=(user if request.accept_missing_tables else stored).tables,
             is_list_new=set(user.tables) != set(stored.tables),
         )
 
     async def _send_change_to_leader(self, order: schema.ChangeUsers) -> None:
-        await self._forward("PUT", CHANGE_USERS_PATH, order.model_dump(exclude_defaults=True))
+        await self.forward("PUT", CHANGE_USERS_PATH, order.model_dump(exclude_defaults=True))
 
     def has_admin_named(self, name: str) -> bool:
         """Return whether a user with this name has the role admin, on this node or on another."""
@@ -466,8 +457,8 @@ class UserOperations:
         accept it.
         """
         nodes: dict[tuple[str, str, AdminApiRole], list[str]] = defaultdict(list)
-        for channel, state in self._states().items():
-            for member in self._node.cluster:
+        for channel, state in self.states().items():
+            for member in self.node.cluster:
                 server = state.servers.get(member.id)
                 for user in server.users if server is not None else ():
                     nodes[user.name, channel, highest_role_for_rights(user.rights)].append(member.name)
@@ -505,7 +496,7 @@ class UserOperations:
                 raise ConflictError(f"user {name} has {len(hosts)} accounts", hint=hint)
             raise NotFoundError(f"no such user: {name}@{host}", hint=hint)
         key = account_key(name, host)
-        stored = self._states()[""].users.get(key)
+        stored = self.states()[""].users.get(key)
         return _ResolvedAccount(
             name=name,
             host=host,
@@ -518,8 +509,8 @@ class UserOperations:
         """For each replication channel, yield the address and accounts of every node's port for replicas, keyed by
         member id. Nodes that were removed from the cluster are omitted.
         """
-        members = {member.id for member in self._node.cluster}
-        for state in self._states().values():
+        members = {member.id for member in self.node.cluster}
+        for state in self.states().values():
             yield {number: each for number, each in state.servers.items() if number in members}
 
     async def _store_node_local_users(
@@ -527,12 +518,12 @@ class UserOperations:
     ) -> None:
         changed = [config for servers in self._listener_configs_by_channel() for config in change(servers)]
         for config in changed:
-            await self._store_server(config)
+            await self.store_server(config)
 
     def _channel_number(self, channel: str) -> int:
         if not channel:
             return 0
-        number = self._states()[""].channels.get(channel)
+        number = self.states()[""].channels.get(channel)
         if number is None:
             raise NotFoundError(f"no such channel: {channel}", hint="kingbus channel list")
         return number
