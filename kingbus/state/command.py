@@ -109,31 +109,8 @@ def get_command_channel(command: Command) -> int:
     """Return the number of the replication channel to which a Raft log command applies. Returns 0 for the default
     channel and for cluster-wide commands.
     """
-    match command.WhichOneof("kind"):
-        case "event_batch":
-            return command.event_batch.channel
-        case "receiver_session":
-            return command.receiver_session.channel
-        case "source_config":
-            return command.source_config.channel
-        case "server_config":
-            return command.server_config.channel
-        case "purge":
-            return command.purge.channel
-        case "accept_gap":
-            return command.accept_gap.channel
-        case "history_differs":
-            return command.history_differs.channel
-        case "source_settings":
-            return command.source_settings.channel
-        case "source_choice":
-            return command.source_choice.channel
-        case "source_skip":
-            return command.source_skip.channel
-        case "pack_names":
-            return command.pack_names.channel
-        case _:
-            return 0
+    kind = command.WhichOneof("kind")
+    return getattr(getattr(command, kind), "channel", 0) if kind else 0
 
 
 def split_entry_data(data: BytesLike) -> tuple[memoryview, int]:
