@@ -333,6 +333,7 @@ class FakeConnection:
 
     def __init__(self, info: SourceInfo) -> None:
         self._info = info
+        self.address = info.address
 
     async def extra_port(self) -> int:
         return 0
