@@ -52,8 +52,6 @@ def format_gtids_as_list(gtids: GtidSet) -> list[str]:
 def encode_gtids_for_request(gtids: GtidSet) -> list[str]:
     """Format the GTIDs that a recovery must skip as a list of strings for an admin API request, compressing any long
     string. `decode_gtids_from_request` parses the result.
-
-    Older kingbus versions refuse the format that is used for sets with many transactions.
     """
     return [compress_gtid_text(text, transactions) for text in format_gtids_as_list(gtids)]
 

@@ -4,7 +4,7 @@ Nothing is changed.
 The node that receives the request reads its own log and the archive.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from operator import itemgetter
 from typing import Annotated, Final, Self
@@ -349,13 +349,11 @@ async def _find_recovery_target(
     log: ReadableBinlog, request: PlanRecovery, received_until: float | None
 ) -> RecoveryEndAtTime:
     if request.before is not None:
-        return RecoveryEndAtTime(
-            end=await find_recovery_stop_position(log, before=_parse_single_gtid("before", request.before))
-        )
+        before = _parse_field("before", parse_single_gtid, request.before)
+        return RecoveryEndAtTime(end=await find_recovery_stop_position(log, before=before))
     if request.after is not None:
-        return RecoveryEndAtTime(
-            end=await find_recovery_stop_position(log, after=_parse_single_gtid("after", request.after))
-        )
+        after = _parse_field("after", parse_single_gtid, request.after)
+        return RecoveryEndAtTime(end=await find_recovery_stop_position(log, after=after))
     assert request.until is not None, "validated"
     return await find_end_at_time(log, parse_time(request.until), received_until=received_until)
 
@@ -363,10 +361,7 @@ async def _find_recovery_target(
 async def _resolve_backup_gtid_set(log: ReadableBinlog, request: PlanRecovery) -> GtidSet:
     if request.backup_gtids is None:
         return await gtids_before_position(log, request.backup_file, request.backup_position)
-    try:
-        return parse_compressed_gtid_text(request.backup_gtids)
-    except MalformedGtidSetError as error:
-        raise BadRequestError(f"backup_gtids: {error}") from error
+    return _parse_field("backup_gtids", parse_compressed_gtid_text, request.backup_gtids)
 
 
 async def _locate_skipped_transactions(log: ReadableBinlog, left_out: GtidSet) -> list[tuple[GtidSet, GtidSet]]:
@@ -440,17 +435,14 @@ def _backup_binlog_file_time(log: ReadableBinlog, request: PlanRecovery) -> str 
 
 
 def _parse_gtid_list(field: str, texts: list[str]) -> GtidSet:
-    try:
-        found = decode_gtids_from_request(texts)
-    except MalformedGtidSetError as error:
-        raise BadRequestError(f"{field}: {error}") from error
+    found = _parse_field(field, decode_gtids_from_request, texts)
     if found.count() > SELECTED_TRANSACTIONS_MAX:
         raise BadRequestError(f"{field}: at most {SELECTED_TRANSACTIONS_MAX:,} transactions can be left out")
     return found
 
 
-def _parse_single_gtid(field: str, text: str) -> GtidSet:
+def _parse_field[T](field: str, parse: Callable[[T], GtidSet], value: T) -> GtidSet:
     try:
-        return parse_single_gtid(text)
+        return parse(value)
     except MalformedGtidSetError as error:
         raise BadRequestError(f"{field}: {error}") from error

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -43,6 +44,7 @@ from kingbus.cli.recover.options import (
     format_proof,
     format_transactions_since,
     is_read_by_script,
+    parse_gtid_set_option,
     parse_only_table_patterns,
     parse_recovery_target_options,
     warn_if_inexact,
@@ -151,14 +153,12 @@ def plan(
     from kingbus.procedures.recovery import checks
     from kingbus.procedures.recovery.migrations import MigrationFindings, find_migrations_affected_by_skipping
     from kingbus.procedures.recovery.planning import (
-        PLAN_REQUEST_SECONDS_MAX,
         find_backup_gtid_gaps,
         is_restored_anew,
         plan_request_fields_for_backup,
-        plan_request_from_begin_request,
         recorded_skipped_gtids,
         reject_unexplained_gtid_gaps,
-        server_identity_of,
+        request_recovery_plan,
     )
     from kingbus.procedures.recovery.scope import determine_recovery_table_filter
     from kingbus.procedures.recovery.selection import related_tables_added_message
@@ -168,7 +168,7 @@ def plan(
         gtid_gap_warnings,
         recovery_target_warnings,
     )
-    from kingbus.recovery.left_out import compress_gtid_text, encode_gtids_for_request
+    from kingbus.recovery.left_out import encode_gtids_for_request
     from kingbus.recovery.plan import find_missing_gtids, format_gtid_set
 
     body: PlanRecovery = {}
@@ -186,9 +186,7 @@ def plan(
         body |= plan_request_fields_for_backup(named) | {"tells_backup": True}
     elif status is not None:
         checks.require_gtid_set_covers_data(status)
-        body["backup_gtids"] = compress_gtid_text(
-            format_gtid_set(status.executed.subtract(checks.locally_written_gtids(status)))
-        )
+        body["backup_gtids"] = format_gtid_set(status.replicated_gtids)
     else:
         raise UsageError("give the backup by one of --backup-gtids, --backup and --target")
     addresses = [_parse_listener_address(text) for text in listener or []]
@@ -202,12 +200,7 @@ def plan(
         end, behind = (end, "") if end else _fetch_newest_as_recovery_target(api, channel)
         left_out = omitted.find_gtids_to_omit(api, channel, end)
         body["without"] = encode_gtids_for_request(left_out)
-
-        def plan_with(fields: PlanRecovery) -> RecoveryPlanData:
-            return api.post_recovery_plan(
-                {**fields, **plan_request_from_begin_request(end)}, channel=channel, seconds=PLAN_REQUEST_SECONDS_MAX
-            )
-
+        plan_with = partial(request_recovery_plan, api, channel, end)
         if status is not None and named is None and find_missing_gtids(status.executed, left_out) != left_out:
             # An earlier `kingbus recover run` may already have replaced some of the --without transactions by empty
             # transactions on this server. Account for those, because the warnings of `recover run` advise running
@@ -221,9 +214,9 @@ def plan(
         found = plan_with(body)
         start, holes = GtidSet.parse(found["from"]), GtidSet()
         if status is not None and restored is not None:
-            is_harmless = restored.gtids_only_emptied_memory_tables(checks.locally_written_gtids(status), status)
+            is_harmless = restored.gtids_only_emptied_memory_tables(status.locally_written_gtids, status)
             checks.require_compatible_with_sources(status, found, names_backup=named is not None or is_harmless)
-            if not find_missing_gtids(start, status.executed.subtract(checks.locally_written_gtids(status))):
+            if not find_missing_gtids(start, status.replicated_gtids):
                 reject_unexplained_gtid_gaps(api, restored, status, start, channel, is_named=named is not None)
         else:
             holes = find_backup_gtid_gaps(api, start, channel)
@@ -233,7 +226,7 @@ def plan(
             plan_with,
             left_out=left_out,
             target=restored,
-            server_uuid=server_identity_of(status) if status else "",
+            server_uuid=status.identity if status else "",
             is_anew=status is not None and is_restored_anew(status, named, found),
             channel=channel,
         )
@@ -314,7 +307,7 @@ def run(
         skipped_gtids=omitted.named,
         table_patterns=parse_only_table_patterns(only),
         backup=restored,
-        discardable_gtids=None if discard_gtids is None else _parse_gtid_set_option(discard_gtids, "--discard-gtids"),
+        discardable_gtids=None if discard_gtids is None else parse_gtid_set_option(discard_gtids, "--discard-gtids"),
         accepts_dependent_changes=accept_dependent,
         accepts_inexact_result=accept_inexact,
         channel=channel,
@@ -559,15 +552,6 @@ def _fetch_newest_as_recovery_target(api: AdminClient, channel: str) -> tuple[Be
     return {"after": newest}, behind
 
 
-def _parse_gtid_set_option(text: str, option: str) -> GtidSet:
-    from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-
-    try:
-        return GtidSet.parse(text)
-    except MalformedGtidSetError as error:
-        raise UsageError(f"{option}: {error}") from error
-
-
 def _parse_listener_address(text: str) -> Address:
     from kingbus.inputs.addresses import DEFAULT_LISTENER_PORT, Address
 
@@ -586,7 +570,7 @@ def _read_backup_from_options(gtids: str | None, backup: Path | None, *, counts:
     if gtids is not None and backup is not None:
         raise UsageError("give --backup-gtids or --backup, not both")
     if gtids is not None:
-        return BackupContents(gtids=_parse_gtid_set_option(gtids, "--backup-gtids"))
+        return BackupContents(gtids=parse_gtid_set_option(gtids, "--backup-gtids"))
     return read_backup_metadata(backup, counts=counts) if backup is not None else None
 
 

@@ -124,13 +124,8 @@ def parse_recovery_target_options(before: str, after: str, until: str, *, is_imp
         raise UsageError("give the end by one of --before GTID, --after GTID and --until TIME")
     if until:
         return {"until": parse_time_option("--until", until).isoformat()}
-    parse_single_gtid_option(before or after, "--before" if before else "--after")
+    parse_gtid_set_option(before or after, "--before" if before else "--after", is_single=True)
     return {"before": before} if before else {"after": after}
-
-
-def parse_without_gtids(without: list[str]) -> GtidSet:
-    """Parse the GTIDs and GTID sets of --without into one set."""
-    return parse_gtid_arguments(without, "--without")
 
 
 class OmittedTransactions:
@@ -141,7 +136,7 @@ class OmittedTransactions:
     def __init__(
         self, without: list[str] | None, since: str | None, until: str | None, table: str | None, connection: int | None
     ) -> None:
-        self.named = parse_without_gtids(without or [])
+        self.named = parse_gtid_arguments(without or [], "--without")
         self.reads_stdin = "-" in (without or ())
         self._conditions = build_binlog_search_conditions(since, until, table, connection, prefix="--without-")
 
@@ -183,13 +178,13 @@ class OmittedTransactions:
         return self.named.union(gtid_set_of_transactions(selected))
 
 
-def parse_single_gtid_option(text: str, option: str) -> GtidSet:
-    """Parse an option's value as the GTID of exactly one transaction. Raises UsageError."""
-    from kingbus.binlog.gtid import MalformedGtidSetError
+def parse_gtid_set_option(text: str, option: str, *, is_single: bool = False) -> GtidSet:
+    """Parse an option's value as a GTID set, or as the GTID of exactly one transaction. Raises UsageError."""
+    from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
     from kingbus.recovery.plan import parse_single_gtid
 
     try:
-        return parse_single_gtid(text)
+        return parse_single_gtid(text) if is_single else GtidSet.parse(text)
     except MalformedGtidSetError as error:
         raise UsageError(f"{option}: {error}") from error
 

@@ -2,11 +2,11 @@
 temporary replication user for whom the relay's binlog ends at a chosen transaction.
 """
 
+from functools import partial
 from typing import Annotated
 
 import typer
 
-from kingbus.api_types import PlanRecovery, RecoveryPlanData
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import (
@@ -90,12 +90,11 @@ def begin(
     from kingbus.binlog.gtid import iter_gtid_strings
     from kingbus.inputs.addresses import Address
     from kingbus.procedures.mistakes.data_migrations import ACCEPT_INEXACT_OPTION
-    from kingbus.procedures.recovery.checks import locally_written_gtids, missing_commits_before_target_error
+    from kingbus.procedures.recovery.checks import missing_commits_before_target_error
     from kingbus.procedures.recovery.planning import (
         PLAN_REQUEST_SECONDS_MAX,
-        plan_request_from_begin_request,
         reject_unexplained_gtid_gaps,
-        server_identity_of,
+        request_recovery_plan,
     )
     from kingbus.procedures.recovery.scope import validate_filter_for_manual_setup
     from kingbus.procedures.recovery.warnings import skipped_transaction_warnings
@@ -108,25 +107,14 @@ def begin(
         login = TargetLogin(user, target, target_password_file, reads_stdin=omitted.reads_stdin)
     warnings: list[str] = []
     with create_admin_client(admin, token_file) as api:
-
-        def plan_with(fields: PlanRecovery) -> RecoveryPlanData:
-            return api.post_recovery_plan(
-                {**fields, **plan_request_from_begin_request(end)}, channel=channel, seconds=PLAN_REQUEST_SECONDS_MAX
-            )
-
+        plan_with = partial(request_recovery_plan, api, channel, end)
         if login:
             with login.opened() as server:
                 status = server.status()
                 warnings = validate_filter_for_manual_setup(
-                    tables,
-                    plan_with,
-                    target=server,
-                    status=status,
-                    server_uuid=server_identity_of(status),
-                    channel=channel,
+                    tables, plan_with, target=server, status=status, channel=channel
                 )
-                start = status.executed.subtract(locally_written_gtids(status))
-                reject_unexplained_gtid_gaps(api, server, status, start, channel)
+                reject_unexplained_gtid_gaps(api, server, status, status.replicated_gtids, channel)
         source = api.get_binlog_server_nodes(channel=channel)
         dialect = ReplicationSqlDialect.from_flavor_and_version(source["flavor"], source["version"])
         from kingbus.procedures.shared.listener_tls import is_tls_offered

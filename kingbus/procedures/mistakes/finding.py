@@ -53,6 +53,15 @@ def search_binlog(
     return last
 
 
+def list_found_transactions(
+    api: AdminClient, channel: str, **conditions: Any
+) -> tuple[list[Mapping[str, Any]], Mapping[str, Any]]:
+    """Return the transactions that match these parameters of `GET /binlog/find`, and the final summary line."""
+    lines: list[Mapping[str, Any]] = []
+    last = api.get_binlog_find(lines.append, channel=channel, seconds=SEARCH_RESULT_LINE_TIMEOUT_SECONDS, **conditions)
+    return [line["found"] for line in lines if "found" in line], last
+
+
 def _find_indirect_writes(api: AdminClient, channel: str, given: Mapping[str, str]) -> Iterator[str]:
     """Yield warnings of statements that may have changed a searched table without naming it.
 
@@ -60,11 +69,7 @@ def _find_indirect_writes(api: AdminClient, channel: str, given: Mapping[str, st
     """
 
     def search(**conditions: Any) -> list[Mapping[str, Any]]:
-        lines: list[Mapping[str, Any]] = []
-        api.get_binlog_find(
-            lines.append, to=given.get("to"), channel=channel, seconds=SEARCH_RESULT_LINE_TIMEOUT_SECONDS, **conditions
-        )
-        return [line["found"] for line in lines if "found" in line]
+        return list_found_transactions(api, channel, to=given.get("to"), **conditions)[0]
 
     if "table" not in given or given.get("kind", "").lower() == "ddl":
         return

@@ -7,14 +7,15 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
-from itertools import groupby, takewhile
+from functools import partial
+from itertools import batched, groupby, takewhile
 from typing import Any, Final
 
 from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
 from kingbus.inputs.table_patterns import exact_table_pattern
-from kingbus.procedures.mistakes.finding import SEARCH_RESULT_LINE_TIMEOUT_SECONDS
+from kingbus.procedures.mistakes.finding import SEARCH_RESULT_LINE_TIMEOUT_SECONDS, list_found_transactions
 from kingbus.procedures.mistakes.log.found import (
     BinlogSearchResult,
     gtid_set_of_transactions,
@@ -51,6 +52,7 @@ class StoredBinlogApiClient:
     def __init__(self, api: AdminClient, channel: str) -> None:
         self._api = api
         self._channel = channel
+        self._search_binlog = partial(list_found_transactions, api, channel)
 
     def fetch_received_gtids(self) -> GtidSet:
         status = self._api.get_binlog_server_status(channel=self._channel)
@@ -112,9 +114,8 @@ class StoredBinlogApiClient:
         Call `advance` with the size of each received chunk, for a progress bar.
         """
         for _, group in groupby(found, lambda hit: hit["file"]):
-            of_file = list(group)
-            for at in range(0, len(of_file), _BINLOG_RANGES_PER_REQUEST_MAX):
-                self._read_transactions_of_file(deque(of_file[at : at + _BINLOG_RANGES_PER_REQUEST_MAX]), into, advance)
+            for some in batched(group, _BINLOG_RANGES_PER_REQUEST_MAX, strict=False):
+                self._read_transactions_of_file(deque(some), into, advance)
 
     def _read_transactions_of_file(
         self, ahead: deque[BinlogSearchResult], into: TransactionReader, advance: Callable[[int], None]
@@ -286,16 +287,6 @@ class StoredBinlogApiClient:
         into = DdlStatementReader(near)
         self.stream_transactions(near, into)
         return into.logged
-
-    def _search_binlog(self, **conditions: Any) -> tuple[list[BinlogSearchResult], Mapping[str, Any]]:
-        found: list[BinlogSearchResult] = []
-        last = self._api.get_binlog_find(
-            lambda line: found.append(line["found"]) if "found" in line else None,
-            channel=self._channel,
-            seconds=SEARCH_RESULT_LINE_TIMEOUT_SECONDS,
-            **conditions,
-        )
-        return found, last
 
 
 def format_table_search_parameter(tables: Iterable[QualifiedTableName]) -> str:

@@ -13,13 +13,13 @@ from kingbus.procedures.mistakes.comparison import (
     value_fingerprint_sql,
     value_matches_backup_sql,
 )
-from kingbus.procedures.mistakes.table_structures import TableStructure, quote_qualified_name
+from kingbus.procedures.mistakes.table_structures import TableStructure
 from kingbus.rows.comparisons import ExactlyComparableColumn
 from kingbus.rows.exact_rows import UNLOGGED_COLUMN_LITERAL, SqlLiteralRowImage
 from kingbus.rows.sessions import NULL
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import QualifiedTableName
-from kingbus.texts import escape_and_truncate
+from kingbus.texts import escape_and_truncate, quote_sql_identifier
 
 _LOOKUP_QUERY_CHARS: Final = 500_000
 
@@ -106,7 +106,7 @@ class RestoredServerRowLookup:
         values = {tuple(own) for own, other in pairs if own != other and _is_foreign_key_value_complete(own)}
         if not values:
             return
-        columns = [f"c.{quote_qualified_name(name)}" for name in key.columns]
+        columns = [f"c.{quote_sql_identifier(name)}" for name in key.columns]
         for found in self._ask(
             f"SELECT {', '.join(columns)} FROM {key.child_table.sql} c"
             f" WHERE {_in_list_sql(columns, values)}"
@@ -191,5 +191,5 @@ def _in_list_sql(columns: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 def _row_exists_sql(table: QualifiedTableName, names: Sequence[str], values: Sequence[str]) -> str:
-    terms = (f"p.{quote_qualified_name(name)} = {value}" for name, value in zip(names, values, strict=True))
+    terms = (f"p.{quote_sql_identifier(name)} = {value}" for name, value in zip(names, values, strict=True))
     return f"EXISTS (SELECT 1 FROM {table.sql} p WHERE {' AND '.join(terms)})"

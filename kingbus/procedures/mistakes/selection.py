@@ -15,7 +15,7 @@ from kingbus.admin.api.client import AdminClient
 from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.errors import KingbusError
 from kingbus.gtid_texts import SWITCH_GTIDS_ON_HINT
-from kingbus.procedures.mistakes.finding import search_binlog
+from kingbus.procedures.mistakes.finding import list_found_transactions, search_binlog
 from kingbus.procedures.mistakes.log.found import BinlogSearchResult, gtid_set_of_transactions
 from kingbus.procedures.mistakes.summary import SelectionSummary
 from kingbus.search.commit_times import MICROSECONDS_PER_SECOND
@@ -174,9 +174,7 @@ def _rank_binlog_files_by_age(api: AdminClient, channel: str, found: list[Binlog
             f"the given GTIDs are spread over {len(samples):,} binlog files, which is too many to process at once",
             hint="select the transactions by time, table or connection instead of by GTID",
         )
-    lines: list[Mapping[str, Any]] = []
-    search_binlog(api, channel, {"gtid": text}, lines.append)
-    files = {line["found"]["file"]: at for at, line in enumerate(lines) if "found" in line}
+    files = {hit["file"]: at for at, hit in enumerate(list_found_transactions(api, channel, gtid=text)[0])}
     if files.keys() != samples.keys():
         raise KingbusError("a binlog file was purged during the search", hint="repeat the command")
     return files

@@ -87,14 +87,6 @@ class TableStructure:
     """Every foreign key of the server, for following a cascade beyond the table's children."""
 
 
-def quote_qualified_name(*names: str) -> str:
-    return ".".join(map(quote_sql_identifier, names))
-
-
-def quote_table_name(table: QualifiedTableName) -> str:
-    return quote_qualified_name(table.schema, table.name)
-
-
 class SchemaReader:
     """Reads table definitions, triggers and foreign keys from a server's information_schema."""
 
@@ -205,7 +197,7 @@ class SchemaReader:
             return ""
         return (
             "a table or view that this MySQL user cannot see without SELECT, TRIGGER ON "
-            f"{quote_qualified_name(name.schema)}.*"
+            f"{quote_sql_identifier(name.schema)}.*"
         )
 
     def why_write_may_change_other_tables(self, name: QualifiedTableName) -> str:

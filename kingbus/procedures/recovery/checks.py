@@ -11,12 +11,12 @@ from kingbus.api_types import NewRecoveryData, RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet, iter_gtid_strings
 from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL, is_mariadb_domain_server_key, split_domain_server_key
 from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
+from kingbus.procedures.shared.sets import abbreviate_gtid_set
 from kingbus.recovery.left_out import has_too_many_gtids_to_list
 from kingbus.recovery.left_out import named as names_of
 from kingbus.recovery.plan import find_missing_gtids, format_gtid_set
-from kingbus.servers.dialect import ReplicationSqlDialect, quoted
+from kingbus.servers.dialect import quoted
 from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.texts import escape_and_truncate
 
 RECOVERY_USER_PREFIX: Final = "recovery-"
 """The name prefix of the temporary replication users that the relay creates for recoveries (`POST /recoveries`)."""
@@ -25,7 +25,6 @@ SKIPPING_RECOVERY_USER_PREFIX: Final = "recovery-without-"
 _GTID_TABLE_SINCE_VERSION: Final = (5, 7)
 _COMPLETE_GTID_TABLE_SINCE_VERSION: Final = (8, 0, 17)
 FLAVOR_DISPLAY_NAMES: Final = {MYSQL: "MySQL", MARIADB: "MariaDB"}
-_GTID_TEXT_CHARS_MAX: Final = 500
 
 
 def has_interrupted_recovery(status: RestoredServerStatus) -> bool:
@@ -63,7 +62,7 @@ def check(status: RestoredServerStatus, *, names_backup: bool) -> None:
     replication = status.replication
     if replication is not None and not has_interrupted_recovery(status):
         is_live = not replication.is_stopped
-        dialect = ReplicationSqlDialect.from_flavor_and_version(status.flavor, status.version)
+        dialect = status.dialect
         raise RestoredServerError(
             f"the server {'is a live' if is_live else 'is still set up as a'} replica of {replication.address}",
             hint="if the replication setup was merely restored with the backup, run on the "
@@ -128,18 +127,16 @@ def _gtid_set_incomplete_without_binlogs(status: RestoredServerStatus) -> bool:
     """
     if status.flavor == MARIADB:
         return bool(status.purged)
-    version = ReplicationSqlDialect.from_flavor_and_version(status.flavor, status.version).version
-    if not _GTID_TABLE_SINCE_VERSION <= version < _COMPLETE_GTID_TABLE_SINCE_VERSION:
+    if not _GTID_TABLE_SINCE_VERSION <= status.dialect.version < _COMPLETE_GTID_TABLE_SINCE_VERSION:
         return False
-    return not find_missing_gtids(status.purged, status.executed.subtract(locally_written_gtids(status)))
+    return not find_missing_gtids(status.purged, status.replicated_gtids)
 
 
 def has_complete_gtid_executed_table(status: RestoredServerStatus) -> bool:
     """Tell whether a physical copy of this server has its complete GTID set even without the binary logs, which is true
     from MySQL 8.0.17 on.
     """
-    dialect = ReplicationSqlDialect.from_flavor_and_version(status.flavor, status.version)
-    return not dialect.is_mariadb and dialect.version >= _COMPLETE_GTID_TABLE_SINCE_VERSION
+    return not status.dialect.is_mariadb and status.dialect.version >= _COMPLETE_GTID_TABLE_SINCE_VERSION
 
 
 def require_compatible_with_sources(
@@ -167,7 +164,7 @@ def require_compatible_with_sources(
             "that source's transactions",
             hint="SET GLOBAL server_id to another number, and change its configuration too",
         )
-    own = locally_written_gtids(status)
+    own = status.locally_written_gtids
     if own and not names_backup:
         raise RestoredServerError(
             f"the server has its own transactions, which the source never had: {own}",
@@ -205,7 +202,7 @@ def require_earlier_skips_still_wanted(
 
 
 def _start_over_hint(status: RestoredServerStatus) -> str:
-    dialect = ReplicationSqlDialect.from_flavor_and_version(status.flavor, status.version)
+    dialect = status.dialect
     detach = f"{dialect.stop_replica_statement}; {dialect.reset_replica_all_statement}"
     return f"run `{detach}` and restore the backup again"
 
@@ -245,8 +242,8 @@ def require_no_writes_since_interruption(status: RestoredServerStatus) -> None:
     """Raise RestoredServerError if the restored server has written transactions of its own since an earlier run of the
     recovery was interrupted.
     """
-    if own := locally_written_gtids(status):
-        dialect = ReplicationSqlDialect.from_flavor_and_version(status.flavor, status.version)
+    if own := status.locally_written_gtids:
+        dialect = status.dialect
         # On MySQL, the suggested fix must set gtid_purged again after resetting the binlog. MariaDB keeps
         # gtid_slave_pos separately, so the reset does not lose it.
         rest = (
@@ -265,10 +262,10 @@ def require_not_past_recovery_target(status: RestoredServerStatus, end: GtidSet)
     """Raise RestoredServerError if an interrupted recovery has already applied transactions beyond the target GTID set
     `end`.
     """
-    if further := find_missing_gtids(end, status.executed.subtract(locally_written_gtids(status))):
+    if further := find_missing_gtids(end, status.replicated_gtids):
         raise RestoredServerError(
             "an earlier run brought the server past that end: it already has "
-            f"{escape_and_truncate(str(further), _GTID_TEXT_CHARS_MAX)}, which lies beyond the "
+            f"{abbreviate_gtid_set(further)}, which lies beyond the "
             "requested recovery target",
             hint=f"choose a later end for the recovery, or {_start_over_hint(status)}",
         )
@@ -297,20 +294,6 @@ def _source_server_ids(plan: RecoveryPlanData) -> Collection[int]:
     }
 
 
-def locally_written_gtids(status: RestoredServerStatus) -> GtidSet:
-    """Return the transactions that the server wrote itself, for example while it loaded a dump."""
-    if status.flavor == MARIADB:
-        uuids = status.executed.uuids()
-        own = {
-            uuid
-            for uuid in uuids
-            if is_mariadb_domain_server_key(uuid) and split_domain_server_key(uuid)[1] == status.server_id
-        }
-    else:
-        own = {bytes.fromhex(status.server_uuid.replace("-", ""))}
-    return status.executed.filter_by_uuids(own)
-
-
 def require_no_gtids_beyond_backup(
     status: RestoredServerStatus, backup: GtidSet, *, end: GtidSet, claimed: GtidSet | None
 ) -> None:
@@ -325,10 +308,10 @@ def require_no_gtids_beyond_backup(
         raise RestoredServerError(
             "the binlog position in the dump is not one of this log: the relay has transactions "
             "before that position that are not in the dump's GTID_PURGED, such as "
-            f"{escape_and_truncate(str(outside), _GTID_TEXT_CHARS_MAX)}",
+            f"{abbreviate_gtid_set(outside)}",
             hint="name the GTID set that the backup contains: --backup-gtids SET",
         )
-    has = status.executed.subtract(locally_written_gtids(status))
+    has = status.replicated_gtids
     more = find_missing_gtids(backup, has)
     is_at_end = not (find_missing_gtids(end, has) or find_missing_gtids(has, end))
     if not more or (is_at_end and has != claimed):
@@ -337,8 +320,7 @@ def require_no_gtids_beyond_backup(
         raise _empty_backup_gtid_set_error(status)
     statements = "; ".join(reset_binlog_and_gtids_statements(status, backup))
     raise RestoredServerError(
-        "the restored server's GTID set lists transactions that are not in its backup: "
-        f"{escape_and_truncate(str(more), _GTID_TEXT_CHARS_MAX)}",
+        f"the restored server's GTID set lists transactions that are not in its backup: {abbreviate_gtid_set(more)}",
         hint="if an earlier recovery applied those transactions, pass the server's current GTID set: --backup-gtids "
         f"SET. If only the backup was restored, run on the server: {statements}; and repeat the command",
     )
@@ -353,15 +335,14 @@ def statements_to_set_backup_gtids(status: RestoredServerStatus, backup: GtidSet
     """
     if has_interrupted_recovery(status):
         return []
-    own = locally_written_gtids(status)
+    own = status.locally_written_gtids
     if status.user_table_count and not backup and not status.executed.subtract(own):
         raise _empty_backup_gtid_set_error(status)
     if not (own or find_missing_gtids(status.executed, backup)):
         return []
     if unknown := find_missing_gtids(backup, status.executed.subtract(own)):
         raise RestoredServerError(
-            "the server has transactions that are not in the backup: "
-            f"{escape_and_truncate(str(unknown), _GTID_TEXT_CHARS_MAX)}",
+            f"the server has transactions that are not in the backup: {abbreviate_gtid_set(unknown)}",
             hint="check that it was restored from this backup, and that the address names the restored server",
         )
     return reset_binlog_and_gtids_statements(status, backup)
@@ -380,7 +361,7 @@ def _empty_backup_gtid_set_error(status: RestoredServerStatus) -> RestoredServer
 
 def reset_binlog_and_gtids_statements(status: RestoredServerStatus, backup: GtidSet) -> list[str]:
     """Return the statements that delete the server's binary log and give it the GTID set `backup`."""
-    dialect = ReplicationSqlDialect.from_flavor_and_version(status.flavor, status.version)
+    dialect = status.dialect
     variable = "gtid_slave_pos" if dialect.is_mariadb else "gtid_purged"
     setting = f"SET GLOBAL {variable}={quoted(format_gtid_set(backup))}"
     # Omit RESET MASTER on a MariaDB server whose binary log is disabled, because the statement would fail there.

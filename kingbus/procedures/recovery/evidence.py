@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.recovery.checks import has_complete_gtid_executed_table, locally_written_gtids
+from kingbus.procedures.recovery.checks import has_complete_gtid_executed_table
 from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
 from kingbus.recovery.plan import find_missing_gtids, format_gtid_set
 from kingbus.statements.statement import QualifiedTableName
@@ -79,14 +79,14 @@ def gtids_lost_by_binlog_reset(status: RestoredServerStatus) -> GtidSet:
     """Return the GTIDs that would be lost by resetting the restored server's binary log (RESET MASTER): those in its
     binlog files, and those that the server wrote itself.
     """
-    return status.executed.subtract(status.purged).union(locally_written_gtids(status))
+    return status.executed.subtract(status.purged).union(status.locally_written_gtids)
 
 
 def is_server_older_than_backup(status: RestoredServerStatus, backup: GtidSet) -> bool:
     """Tell whether the server's GTID set is not empty but lacks transactions of the named backup, as if the server had
     been restored from an older backup.
     """
-    has = status.executed.subtract(locally_written_gtids(status))
+    has = status.replicated_gtids
     return bool(has and find_missing_gtids(has, backup))
 
 
@@ -97,7 +97,7 @@ def may_reset_binlog(status: RestoredServerStatus, backup: GtidSet, *, holds_dum
     `holds_dump` means that the server has exactly the dump's tables, with the same row counts. `is_untouched` means
     that the server's own transactions changed only system tables.
     """
-    logged, own = gtids_lost_by_binlog_reset(status), locally_written_gtids(status)
+    logged, own = gtids_lost_by_binlog_reset(status), status.locally_written_gtids
     has_set = bool(backup) and not find_missing_gtids(status.executed.subtract(own), backup)
     if has_set:
         return holds_dump or is_untouched
@@ -105,7 +105,7 @@ def may_reset_binlog(status: RestoredServerStatus, backup: GtidSet, *, holds_dum
         return False
     # RESET MASTER leaves an earlier recovery's gtid_slave_pos, which hides the dump's transactions.
     last = status.binlog_position
-    if holds_dump and last and locally_written_gtids(replace(status, executed=last)) == last:
+    if holds_dump and last and replace(status, executed=last).locally_written_gtids == last:
         return True
     # Allow the reset only if the binlog is empty or holds just the server's own transactions from loading the backup. A
     # binlog with the source's transactions means that the server is a lagging replica.

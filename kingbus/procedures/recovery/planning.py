@@ -21,7 +21,6 @@ from kingbus.procedures.recovery.target_status import RestoredServerStatus
 from kingbus.recovery.left_out import compress_gtid_text, encode_gtids_for_request, split_into_single_gtids_if_few
 from kingbus.recovery.left_out import named as names_of
 from kingbus.recovery.plan import find_missing_gtids, format_gtid_set, parse_single_gtid
-from kingbus.state.identity import derive_server_identity
 
 PLAN_REQUEST_SECONDS_MAX: Final = 600.0
 """How long to wait for the relay to compute a recovery plan. To find the target transaction, the relay may have to read
@@ -81,18 +80,10 @@ class RecoveryPlanner:
         """All transactions that the recovery skips, including those that earlier recoveries skipped on this server."""
 
     def request_plan(self, fields: PlanRecovery) -> RecoveryPlanData:
-        body: PlanRecovery = {
-            **plan_request_from_begin_request(self._options.recovery_target),
-            "search": False,
-            **fields,
-        }
-        # Compress the GTID set for the request. After an interrupted recovery that skipped thousands of transactions,
-        # the set may consist of thousands of ranges.
-        if backup := body.get("backup_gtids"):
-            body["backup_gtids"] = compress_gtid_text(backup)
+        body: PlanRecovery = {"search": False, **fields}
         if self.only:
             body.setdefault("only", list(self.only))
-        return self._api.post_recovery_plan(body, channel=self._options.channel, seconds=PLAN_REQUEST_SECONDS_MAX)
+        return request_recovery_plan(self._api, self._options.channel, self._options.recovery_target, body)
 
     def is_restored_anew(self, status: RestoredServerStatus) -> bool:
         named = self._options.backup
@@ -149,7 +140,7 @@ class RecoveryPlanner:
             self.request_plan,
             left_out=self.left_out,
             target=self._target,
-            server_uuid=server_identity_of(status),
+            server_uuid=status.identity,
             is_anew=self.is_anew,
             channel=self._options.channel,
         )
@@ -208,15 +199,21 @@ def find_backup_gtid_gaps(api: AdminClient, start: GtidSet, channel: str) -> Gti
 
 
 def _request_plan_up_to_gtid(api: AdminClient, start: GtidSet, channel: str, gtid: str) -> RecoveryPlanData:
-    body: PlanRecovery = {"backup_gtids": compress_gtid_text(format_gtid_set(start)), "after": gtid, "search": False}
-    return api.post_recovery_plan(body, channel=channel, seconds=PLAN_REQUEST_SECONDS_MAX)
+    return request_recovery_plan(
+        api, channel, {"after": gtid}, {"backup_gtids": format_gtid_set(start), "search": False}
+    )
 
 
-def plan_request_from_begin_request(end: BeginRecovery) -> PlanRecovery:
-    """Convert the request body for beginning a recovery (`end`) to a request body for a recovery plan, by dropping the
-    field `empties`, which plans do not accept.
+def request_recovery_plan(api: AdminClient, channel: str, end: BeginRecovery, fields: PlanRecovery) -> RecoveryPlanData:
+    """Ask the relay for a recovery plan with these `fields`, and those of the request body for beginning a recovery
+    (`end`) except `empties`, which plans do not accept.
     """
-    return cast("PlanRecovery", {key: value for key, value in end.items() if key != "empties"})
+    body = cast("PlanRecovery", {key: value for key, value in {**fields, **end}.items() if key != "empties"})
+    # Compress the GTID set for the request. After an interrupted recovery that skipped thousands of transactions, the
+    # set may consist of thousands of ranges.
+    if backup := body.get("backup_gtids"):
+        body["backup_gtids"] = compress_gtid_text(backup)
+    return api.post_recovery_plan(body, channel=channel, seconds=PLAN_REQUEST_SECONDS_MAX)
 
 
 def plan_request_fields_for_backup(backup: BackupContents) -> PlanRecovery:
@@ -228,18 +225,11 @@ def plan_request_fields_for_backup(backup: BackupContents) -> PlanRecovery:
     return {"backup_file": backup.binlog_file, "backup_position": backup.position}
 
 
-def server_identity_of(status: RestoredServerStatus) -> str:
-    """Return the identifier, derived from server_uuid or server_id, under which the relay keeps its records about this
-    database server.
-    """
-    return derive_server_identity(status.server_uuid, status.server_id)
-
-
 def recorded_skipped_gtids(status: RestoredServerStatus, plan: RecoveryPlanData) -> GtidSet:
     """Return the GTIDs that, according to the relay's records, earlier recoveries have skipped on this
     database server.
     """
-    return GtidSet.parse(plan["left_out_at"].get(server_identity_of(status), ""))
+    return GtidSet.parse(plan["left_out_at"].get(status.identity, ""))
 
 
 def gtids_lost_in_source_change(plan: RecoveryPlanData) -> GtidSet:

@@ -9,7 +9,6 @@ no I/O.
 from kingbus.api_types import RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.mariadb_gtid import MARIADB
-from kingbus.procedures.recovery.checks import locally_written_gtids
 from kingbus.procedures.recovery.target_status import RestoredServerStatus
 from kingbus.recovery.plan import find_missing_gtids
 
@@ -20,7 +19,7 @@ def is_restored_anew(status: RestoredServerStatus, backup: GtidSet | None, *, is
     `backup` is the GTID set of the named backup. Unless it was read from the backup (`is_file`), it may also be an
     earlier recovery's end. `skipped` is the cluster's record for this server.
     """
-    has, is_mariadb = (status.executed.subtract(locally_written_gtids(status)), status.flavor == MARIADB)
+    has, is_mariadb = (status.replicated_gtids, status.flavor == MARIADB)
     # A recovery gives the server its backup's GTID set before it applies anything.
     if backup is not None and find_missing_gtids(has.union(status.slave_position), backup):
         return True

@@ -15,7 +15,7 @@ from kingbus.inputs.addresses import Address
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.mistakes.history import StoredBinlogApiClient
 from kingbus.procedures.progress import ApplyProgress
-from kingbus.procedures.recovery import checks, evidence, renames, reuse, rights, selection, steps, warnings
+from kingbus.procedures.recovery import checks, renames, reuse, rights, selection, steps, warnings
 from kingbus.procedures.recovery.nodes import RelayNodeSelector
 from kingbus.procedures.recovery.planning import (
     PLAN_REQUEST_SECONDS_MAX,
@@ -25,7 +25,6 @@ from kingbus.procedures.recovery.planning import (
     plan_request_fields_for_backup,
     recorded_skipped_gtids,
     reject_unexplained_gtid_gaps,
-    server_identity_of,
 )
 from kingbus.procedures.recovery.scope import RecoveryTableFilter
 from kingbus.procedures.recovery.steps import NextRecoveryStep, RecoveryReplicationStage
@@ -33,6 +32,7 @@ from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
 from kingbus.procedures.recovery.verification import RecoveryVerifier
 from kingbus.procedures.shared.listener_tls import is_tls_offered
+from kingbus.procedures.shared.sets import abbreviate_gtid_set
 from kingbus.recovery.left_out import (
     compress_gtid_text,
     decode_gtids_from_request,
@@ -44,7 +44,6 @@ from kingbus.search.question import transactions
 from kingbus.servers.errors import ServerConnectionLostError
 from kingbus.servers.replica_status import ReplicaStatus
 from kingbus.statements.statement import QualifiedTableName
-from kingbus.texts import escape_and_truncate
 
 PROGRESS_POLL_SECONDS: Final = 0.5
 NO_PROGRESS_WARNING_SECONDS: Final = 60.0
@@ -118,7 +117,7 @@ class PointInTimeRecovery:
         status, named = self._target.status(), self._options.backup
         checks.check(status, names_backup=named is not None)
         leftover, status = status.replication, self._settle_earlier_recovery(status)
-        own = checks.locally_written_gtids(status)
+        own = status.locally_written_gtids
         backup = start = status.executed.subtract(own)
         adopting = list[str]()
         if named is not None:
@@ -190,12 +189,12 @@ class PointInTimeRecovery:
         if forgotten := self.planner.forgotten:
             self.verification.report_and_keep_warnings(
                 "an earlier recovery of this server left out "
-                f"{escape_and_truncate(str(forgotten), evidence.GTID_SET_CHARS_MAX)}, which the "
+                f"{abbreviate_gtid_set(forgotten)}, which the "
                 "relay no longer has. Unless the server has got a backup since, it still lacks "
                 "those changes, and later transactions may depend on them"
             )
         if given_up := gtids_lost_in_source_change(plan):
-            names = escape_and_truncate(str(given_up), evidence.GTID_SET_CHARS_MAX)
+            names = abbreviate_gtid_set(given_up)
             self._report(
                 f"{names} is left out of the recovery: a former source committed these "
                 "transactions, but after a failover the new source never applied them. Or they are errant "
@@ -212,10 +211,11 @@ class PointInTimeRecovery:
             texts = (text for text in self.planner.only if text not in scope.added_patterns)
             asked = TablePatterns.from_patterns(texts, scope.table_patterns.ignore_case)
             tables = sorted(self._target.list_user_tables_and_sequences(), key=str)
-            for table in tables:
-                names = self.recovered if selection.is_table_selected(scope.table_patterns, table) else self.behind
-                names.append(str(table))
             recovered = [table for table in tables if selection.is_table_selected(scope.table_patterns, table)]
+            self.recovered = list(map(str, recovered))
+            self.behind = [
+                str(table) for table in tables if not selection.is_table_selected(scope.table_patterns, table)
+            ]
             self.wanted = renames.select_requested_tables(asked, scope.filter_effects, recovered)
             self.renamed = renames.current_table_names_at_source(scope.filter_effects, recovered)
             self.cautions = renames.list_table_name_warnings(asked, scope.filter_effects, self.wanted)
@@ -277,7 +277,7 @@ class PointInTimeRecovery:
         GTID set will not reveal that the changes to all other tables were filtered out. A recovery of all tables
         removes an outdated record.
         """
-        identity = server_identity_of(status)
+        identity = status.identity
         if scope is not None:
             body: LeftOut = {
                 "server_uuid": identity,
@@ -296,7 +296,7 @@ class PointInTimeRecovery:
         if recorded_skipped_gtids(status, plan) == self.planner.left_out:
             return
         body: LeftOut = {
-            "server_uuid": server_identity_of(status),
+            "server_uuid": status.identity,
             "gtid_set": compress_gtid_text(str(self.planner.left_out)),
         }
         try:
@@ -317,9 +317,8 @@ class PointInTimeRecovery:
         if not find_missing_gtids(start, end):
             return
         without = encode_gtids_for_request(self._options.skipped_gtids)
-        # MariaDB can skip transactions in two ways. For a few, stop replication before each and advance gtid_slave_pos,
-        # which works with any kingbus version. For many, have the relay send them as empty transactions, because each
-        # stop takes a second.
+        # MariaDB can skip transactions in two ways. For a few, stop replication before each and advance gtid_slave_pos.
+        # For many, have the relay send them as empty transactions, because each stop takes a second.
         empties = is_mariadb and has_too_many_gtids_to_list(self._options.skipped_gtids)
         for stop in plan["stops"] if is_mariadb and not empties else ():
             passed, before = transactions(stop["gtid"]), GtidSet.parse(stop["before"])
@@ -453,7 +452,7 @@ class PointInTimeRecovery:
         if find_missing_gtids(executed, end) or find_missing_gtids(end, executed):
             raise RestoredServerError(
                 "after the recovery, the server has the GTID set "
-                f"{escape_and_truncate(str(executed), 500)}, which is not the end you chose",
+                f"{abbreviate_gtid_set(executed)}, which is not the end you chose",
                 hint="restore the backup again, and prevent writes to the server during the recovery",
             )
         self._delete_recovery_users(self._users)

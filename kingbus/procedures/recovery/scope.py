@@ -9,7 +9,6 @@ from kingbus.api_types import OnlyData, PlanRecovery, RecoveryPlanData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.table_patterns import TablePatterns
 from kingbus.procedures.recovery import renames, reuse, selection
-from kingbus.procedures.recovery.checks import locally_written_gtids
 from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
 from kingbus.recovery.plan import format_gtid_set
@@ -127,7 +126,6 @@ def validate_filter_for_manual_setup(
     *,
     target: RestoredServer,
     status: RestoredServerStatus,
-    server_uuid: str,
     channel: str,
 ) -> list[str]:
     """Check that the tables in `only` can be recovered separately on a restored server whose replication the operator
@@ -136,7 +134,7 @@ def validate_filter_for_manual_setup(
     The check starts from the server's own GTID set rather than from a backup, because the server will request every
     transaction that this set lacks.
     """
-    start = status.executed.subtract(locally_written_gtids(status))
+    start = status.replicated_gtids
     if status.user_table_count and not start:
         raise RestoredServerError(
             "the server has tables, but no GTID set for their content, so the relay cannot tell where to start",
@@ -155,7 +153,7 @@ def validate_filter_for_manual_setup(
         plan_with,
         left_out=GtidSet(),
         target=target,
-        server_uuid=server_uuid,
+        server_uuid=status.identity,
         channel=channel,
         leaving_out="use kingbus recover run with --without",
         may_add=False,

@@ -12,7 +12,6 @@ from kingbus.api_types import FilteredServerData, OnlyData, UnfilterableData
 from kingbus.binlog.gtid import GtidSet
 from kingbus.filtering.refusals import parse_filter_refusal, replace_tables_option_name
 from kingbus.inputs.table_patterns import TABLE_PATTERNS_MAX, TablePatterns, exact_table_pattern
-from kingbus.procedures.mistakes.table_structures import quote_table_name
 from kingbus.procedures.recovery.evidence import NAMES_IN_MESSAGE_MAX, format_first_names
 from kingbus.procedures.recovery.target_status import RestoredServerError
 from kingbus.recovery.plan import SKIPPED_GTIDS_LISTED_MAX, find_missing_gtids, parse_single_gtid
@@ -277,8 +276,7 @@ def reject_foreign_keys_across_filter(
         )
     if crossing:
         drops = "; ".join(
-            f"ALTER TABLE {quote_table_name(key.child_table)} DROP FOREIGN KEY {quote_sql_identifier(key.name)}"
-            for key in crossing
+            f"ALTER TABLE {key.child_table.sql} DROP FOREIGN KEY {quote_sql_identifier(key.name)}" for key in crossing
         )
         hint = f"on the server: SET sql_log_bin=0; {drops}; and repeat the command"
         if adds := "; ".join(
@@ -301,9 +299,9 @@ def _add_foreign_key_sql(key: ForeignKey) -> str:
     """
     own, other = (", ".join(map(quote_sql_identifier, names)) for names in (key.columns, key.referenced_columns))
     return (
-        f"ALTER TABLE {quote_table_name(key.child_table)} ADD "
+        f"ALTER TABLE {key.child_table.sql} ADD "
         f"CONSTRAINT {quote_sql_identifier(key.name)} "
-        f"FOREIGN KEY ({own}) REFERENCES {quote_table_name(key.parent_table)} ({other})"
+        f"FOREIGN KEY ({own}) REFERENCES {key.parent_table.sql} ({other})"
     )
 
 

@@ -15,6 +15,7 @@ from kingbus.procedures.recovery.evidence import GTID_SET_CHARS_MAX
 from kingbus.procedures.recovery.samples import RowSampleResult, find_provably_unapplied_gtids
 from kingbus.procedures.recovery.target import RestoredServer
 from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
+from kingbus.procedures.shared.sets import abbreviate_gtid_set
 from kingbus.recovery.plan import find_missing_gtids, format_gtid_set, gtid_set_flavor, parse_single_gtid
 from kingbus.servers.dialect import quoted
 from kingbus.texts import escape_and_truncate
@@ -81,7 +82,7 @@ def require_gtid_gaps_never_applied(
 
     raise RestoredServerError(
         f"the {'backup' if is_named else 'server'}'s GTID set has holes, and nothing shows whether their changes are "
-        f"in its data. The missing GTIDs are: {escape_and_truncate(str(unknown), GTID_SET_CHARS_MAX)}",
+        f"in its data. The missing GTIDs are: {abbreviate_gtid_set(unknown)}",
         hint="if the backup is a copy of a source's files without its binary logs, it contains those transactions; "
         f"then run on the server: {'; '.join(statements)}; and {repeat(unknown)}. Only if it is a copy of a replica "
         "that had not applied them yet: run the statements that "

@@ -17,6 +17,7 @@ from kingbus.binlog.mariadb_gtid import MARIADB
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.recovery.selection import raise_on_filter_or_missing_table
 from kingbus.procedures.recovery.target_status import RestoredServerError
+from kingbus.procedures.shared.sets import abbreviate_gtid_set
 from kingbus.recovery.plan import find_missing_gtids, format_gtid_set, gtid_set_flavor
 from kingbus.servers.dialect import ReplicationSqlDialect, quoted
 from kingbus.servers.replica_status import ReplicaStatus
@@ -79,7 +80,7 @@ def decide_next_recovery_step(
     if extra := find_missing_gtids(stage.end.union(stage.gtids_to_skip_at_end), executed):
         raise RestoredServerError(
             "the restored server has transactions that are not before the end point of the "
-            f"recovery: {_abbreviate_gtid_set(extra)}",
+            f"recovery: {abbreviate_gtid_set(extra)}",
             hint="restore the server from the backup again, and prevent writes to it until the recovery has finished",
         )
     missing = find_missing_gtids(executed, stage.end)
@@ -125,7 +126,7 @@ def _require_replication_can_continue(
     if file == stage.file and position >= stage.position:
         raise RestoredServerError(
             "the restored server has read everything, but has not applied the transactions "
-            f"{_abbreviate_gtid_set(missing)}",
+            f"{abbreviate_gtid_set(missing)}",
             hint="a replica ignores transactions that carry its own server_id: give the "
             "restored server another server_id",
         )
@@ -204,7 +205,3 @@ def count_applied_binlog_bytes(files: Sequence[PlannedFileData], file: str, posi
             return done + max(0, part["bytes"] - max(0, part["until"] - position))
         done += part["bytes"]
     return 0
-
-
-def _abbreviate_gtid_set(gtids: GtidSet) -> str:
-    return escape_and_truncate(str(gtids), _MESSAGE_DETAIL_CHARS_MAX)

@@ -7,7 +7,10 @@ from dataclasses import dataclass, field
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.errors import KingbusError
+from kingbus.servers.dialect import ReplicationSqlDialect
 from kingbus.servers.replica_status import ReplicaStatus
+from kingbus.state.choice import select_gtids_written_by
+from kingbus.state.identity import derive_server_identity
 from kingbus.statements.statement import QualifiedTableName
 
 
@@ -57,3 +60,24 @@ class RestoredServerStatus:
     """Whether the server reports that its data was copied with MySQL's CLONE. A copy made with CLONE ... DATA DIRECTORY
     does not report that.
     """
+
+    @property
+    def dialect(self) -> ReplicationSqlDialect:
+        return ReplicationSqlDialect.from_flavor_and_version(self.flavor, self.version)
+
+    @property
+    def identity(self) -> str:
+        """The identifier, derived from server_uuid or server_id, under which the relay keeps its records about this
+        database server.
+        """
+        return derive_server_identity(self.server_uuid, self.server_id)
+
+    @property
+    def locally_written_gtids(self) -> GtidSet:
+        """The transactions that the server wrote itself, for example while it loaded a dump."""
+        return select_gtids_written_by(self.identity, self.executed)
+
+    @property
+    def replicated_gtids(self) -> GtidSet:
+        """The executed transactions that the server did not write itself."""
+        return self.executed.subtract(self.locally_written_gtids)

@@ -125,7 +125,7 @@ class RecoveryVerifier:
             self.is_compared, holds_dump = True, len(names) == len(tables)
         if not resets:
             return
-        own = checks.locally_written_gtids(status)
+        own = status.locally_written_gtids
         is_untouched = not holds_dump and target.gtids_changed_no_user_data(own, status.executed)
         if not evidence.may_reset_binlog(status, backup, holds_dump=holds_dump, is_untouched=is_untouched):
             self.report_and_keep_warnings(
@@ -223,13 +223,11 @@ class RecoveryVerifier:
             ),
         ):
             if start and not self.is_compared:
-                listed = [
-                    each for each in empty if not scope or selection.is_table_selected(scope.table_patterns, each)
-                ]
+                listed = list(filter(make_is_table_recovered_predicate(scope), empty))
                 self.report_and_keep_warnings(*warnings.emptied_table_warnings(listed, why))
         if not status.memory_tables:
             return False
-        return bool(checks.locally_written_gtids(replace(status, executed=self._target.read_executed_gtids())))
+        return bool(replace(status, executed=self._target.read_executed_gtids()).locally_written_gtids)
 
     def verify_data_after_recovery(
         self, plan: RecoveryPlanData, scope: RecoveryTableFilter | None, start: GtidSet
@@ -318,11 +316,11 @@ class RecoveryVerifier:
         has_left_out = find_missing_gtids(at, self._planner.left_out) != self._planner.left_out
         changes = plan["left_out_tables"].values() if has_left_out else ()
         spared = {name.casefold() for names in changes for name in names}
+        is_listed = make_is_table_recovered_predicate(scope)
 
         def is_wanted(table: QualifiedTableName) -> bool:
             names = (table, QualifiedTableName(table.schema, ALL_TABLES), QualifiedTableName(ALL_TABLES, ALL_TABLES))
-            is_listed = scope is None or selection.is_table_selected(scope.table_patterns, table)
-            return is_listed and spared.isdisjoint(str(name).casefold() for name in names)
+            return is_listed(table) and spared.isdisjoint(str(name).casefold() for name in names)
 
         self._target.clear_definition_cache()
         try:

@@ -13,6 +13,7 @@ from kingbus.inputs.units import parse_time
 from kingbus.procedures.recovery.backup import DUMP_MAY_HAVE_LATER_CHANGES_WARNING, BackupContents
 from kingbus.procedures.recovery.evidence import GTID_SET_CHARS_MAX, format_first_names
 from kingbus.procedures.recovery.target_status import RestoredServerError
+from kingbus.procedures.shared.sets import abbreviate_gtid_set
 from kingbus.recovery.dependence import ANY_TABLE
 from kingbus.recovery.left_out import has_too_many_gtids_to_list, named
 from kingbus.recovery.plan import format_gtid_set
@@ -195,7 +196,7 @@ def gtid_gap_warnings(holes: GtidSet) -> Iterator[str]:
     if holes:
         yield (
             "the backup's GTID set has holes, which this plan applies: "
-            f"{escape_and_truncate(str(holes), GTID_SET_CHARS_MAX)}. That is right for a replica that had not applied "
+            f"{abbreviate_gtid_set(holes)}. That is right for a replica that had not applied "
             "them yet, and wrong for a copy of a source's files without its binary logs"
         )
 

@@ -23,7 +23,6 @@ from kingbus.procedures.mistakes.log.found import BinlogSearchResult
 from kingbus.procedures.mistakes.log.later_updates import DROPPED
 from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
-from kingbus.procedures.mistakes.table_structures import quote_qualified_name
 from kingbus.procedures.undo.former_definitions import find_unconverted_columns
 from kingbus.procedures.undo.plans import UndoPlan
 from kingbus.procedures.undo.session import Session
@@ -33,6 +32,7 @@ from kingbus.rows.table_maps import decode_table_map
 from kingbus.servers.foreign_keys import follow_cascades
 from kingbus.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, INSERT, QualifiedTableName
 from kingbus.statements.table_history import trace_column_changes
+from kingbus.texts import quote_sql_identifier
 
 _SAMPLED_ROWS_MAX: Final = 500
 
@@ -108,13 +108,13 @@ class LaterChanges:
             return not found.reached_all_rows
         # A value that was computed from the wrong values is equal wherever those are equal, and is not the same in the
         # whole table.
-        table, column = found.table.sql, quote_qualified_name(found.columns[0])
+        table, column = found.table.sql, quote_sql_identifier(found.columns[0])
         rows = islice(logged.iter_row_changes(lambda _: None), _SAMPLED_ROWS_MAX)
         keys = ",".join(f"({','.join(after[at] for at in logged.key)})" for _, after in rows)
         groups = self._session.query_rows(
             f"SELECT COUNT(*), COUNT(DISTINCT {column}) FROM {table}"
             f" WHERE ({','.join(logged.columns[at].quoted for at in logged.key)}) IN ({keys})"
-            f" GROUP BY {','.join(map(quote_qualified_name, known))}"
+            f" GROUP BY {','.join(map(quote_sql_identifier, known))}"
         )
         if any(values > 1 for _, values in groups):
             return False

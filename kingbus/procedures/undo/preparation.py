@@ -74,7 +74,7 @@ class UndoPlanner:
         )
         self._plan.undo_event_bytes = mistake.spool.size
         self._check_transactions_have_rows(found, mistake)
-        catalogue = SchemaReader(session.query_rows, session.read_grants(), is_mariadb=session.is_mariadb)
+        catalogue = session.create_schema_reader()
         shadow_tables = ShadowTableDetector(mistake, catalogue, session.query_rows)
         report.notes += shadow_tables.exclude_shadow_tables()
         self._plan.shadow_tables = shadow_tables.shadows
@@ -100,9 +100,7 @@ class UndoPlanner:
         if lacking or unseen:
             unseen = unseen or f"the relay lacks {escape_and_truncate(str(lacking), 200)}"
             self._doubt(f"{unseen}, so later DDL and changes of keys may have gone unnoticed by this undo")
-        later = LaterChangeCollector(
-            mistake, (key for structure in structures for key in structure.foreign_keys_to_parents)
-        )
+        later = LaterChangeCollector(mistake, structures)
         others = executed.subtract(gtid_set_of_transactions(selected))
         if hazards.VALUES_ONLY_OPTION not in self._options.accepted_risk_options:
             history.stream_later_transactions(found[report.gtids[-1]], later, bar)
@@ -117,8 +115,7 @@ class UndoPlanner:
         self._plan.total_event_bytes = mistake.spool.size
         self._plan.was_never_undone = later.is_certain_no_undo_ran_before
         for table, use in mistake.uses.items():
-            point = use.first_ddl_position
-            steps = timeline.schema_history(use.names_by_ddl_position[point], point).steps
+            steps = mistake.schema_history(table).steps
             known = [
                 transaction_time(found[use.gtids[0]]).timestamp(),
                 *(timeline.ddl[it.history_position].end_timestamp for it in steps),
@@ -142,12 +139,9 @@ class UndoPlanner:
         """Prepare to undo a former source's last transactions (`mistake`), which never reached the relay and were read
         from that server's own binlog.
         """
-        session = self._session
-        catalogue = SchemaReader(session.query_rows, session.read_grants(), is_mariadb=session.is_mariadb)
+        catalogue = self._session.create_schema_reader()
         structures = self._read_undoable_table_definitions(catalogue, list(mistake.uses))
-        later = LaterChangeCollector(
-            mistake, (key for structure in structures for key in structure.foreign_keys_to_parents)
-        )
+        later = LaterChangeCollector(mistake, structures)
         later.is_whole = self._plan.undoes_latest_transactions = True
         self._plan.undo_event_bytes = self._plan.total_event_bytes = mistake.spool.size
         self._add_tables_to_plan(catalogue, structures, mistake, later)

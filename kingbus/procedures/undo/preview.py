@@ -12,7 +12,6 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from kingbus.procedures.mistakes.errors import UndoRefusedError
-from kingbus.procedures.mistakes.table_structures import quote_qualified_name
 from kingbus.procedures.undo.hazards import find_on_update_cascade_keys
 from kingbus.procedures.undo.reports import format_row_count
 from kingbus.procedures.undo.session import Session
@@ -102,7 +101,7 @@ class DryRunConstraintChecker:
         session, table = self._session, work.structure.table
         work.verify_copied_values()
         name = f"#kingbus_e{list(self._works).index(table)}"
-        copy = quote_qualified_name(table.schema, name)
+        copy = QualifiedTableName(table.schema, name).sql
         try:
             session.run(f"CREATE TEMPORARY TABLE {copy} LIKE {table.sql}")
         # Report the constraints as unchecked if the server cannot create the temporary copy, as for a table with
@@ -159,9 +158,8 @@ class DryRunConstraintChecker:
             if not self._can_predict_key_violations(key, is_mended=is_mended):
                 continue
             values = work.stage.qualify_column_names("h", key.referenced_columns)
-            condition = (
-                f"{self._count_parent_rows_sql(key, values)} < 1 AND {self._count_child_rows_sql(key, values)} > 0"
-            )
+            parents = self._count_rows_after_undo_sql(key, values, is_parent=True)
+            condition = f"{parents} < 1 AND {self._count_rows_after_undo_sql(key, values, is_parent=False)} > 0"
             if key in cascading:
                 condition += f" AND p.kind = '{CHANGE_KIND_DELETE}'"
             for number, kind, row in self._query_child_rows_with_timeout(
@@ -187,7 +185,8 @@ class DryRunConstraintChecker:
             )
             if not self._can_predict_key_violations(key, is_mended=is_mended):
                 continue
-            parents = self._count_parent_rows_sql(key, work.stage.qualify_column_names("w", key.columns))
+            values = work.stage.qualify_column_names("w", key.columns)
+            parents = self._count_rows_after_undo_sql(key, values, is_parent=True)
             for number, row in work.query_in_row_ranges(work.stage.select_referring_rows_sql(key, f"{parents} < 1")):
                 if work.structure.key:
                     yield number
@@ -224,16 +223,9 @@ class DryRunConstraintChecker:
             self.unchecked.append(str(key))
         return False
 
-    def _count_parent_rows_sql(self, key: ForeignKey, values: Sequence[str]) -> str:
-        return self._count_rows_after_undo_sql(key.parent_table, key.referenced_columns, values, is_parent=True)
-
-    def _count_child_rows_sql(self, key: ForeignKey, values: Sequence[str]) -> str:
-        return self._count_rows_after_undo_sql(key.child_table, key.columns, values, is_parent=False)
-
-    def _count_rows_after_undo_sql(
-        self, table: QualifiedTableName, names: Sequence[str], values: Sequence[str], *, is_parent: bool
-    ) -> str:
-        """Build an SQL expression that counts the rows that would have these values after the undo."""
+    def _count_rows_after_undo_sql(self, key: ForeignKey, values: Sequence[str], *, is_parent: bool) -> str:
+        """Build an SQL expression that counts the parent or child rows that would have these values after the undo."""
+        table, names = (key.parent_table, key.referenced_columns) if is_parent else (key.child_table, key.columns)
         now = f"(SELECT COUNT(*) FROM {table.sql} r WHERE {columns_equal_values_sql('r', names, values)})"
         if (work := self._works.get(table)) is None:
             return now
@@ -243,7 +235,7 @@ class DryRunConstraintChecker:
         # a foreign key, because MySQL cannot open a temporary table twice in one query.
         side = table, names, is_parent
         if side not in self._balances:
-            name = quote_qualified_name(table.schema, f"#kingbus_b{self._generation}_{len(self._balances)}")
+            name = QualifiedTableName(table.schema, f"#kingbus_b{self._generation}_{len(self._balances)}").sql
             own = f"n BIGINT AUTO_INCREMENT PRIMARY KEY, sign INT, KEY k ({', '.join(columns)})"
             self._session.run(
                 work.stage.tables.create_temporary_table_sql(name, own, places),

@@ -10,12 +10,14 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
-from kingbus.procedures.mistakes.table_structures import TableStructure, quote_qualified_name
+from kingbus.procedures.mistakes.table_structures import TableStructure
 from kingbus.procedures.undo.reports import TableUndoReport
 from kingbus.procedures.undo.session import Session
 from kingbus.procedures.undo.stages import columns_equal_values_sql
 from kingbus.procedures.undo.table_work import TableUndo
 from kingbus.servers.errors import ServerRefusedError
+from kingbus.statements.statement import QualifiedTableName
+from kingbus.texts import quote_sql_identifier
 
 _NUMBER: Final = "`#kingbus_n`"
 _ROWS_PER_ROUND: Final = 50_000
@@ -33,7 +35,7 @@ def preview_reinsertion(
         return None
     reports = []
     for number, work in enumerate(tables):
-        copy = quote_qualified_name(work.structure.table.schema, f"#kingbus_r{number}")
+        copy = QualifiedTableName(work.structure.table.schema, f"#kingbus_r{number}").sql
         try:
             count = _try_rows(session, work, copy, advance)
         except ServerRefusedError:
@@ -51,7 +53,7 @@ def _try_rows(session: Session, work: TableUndo, copy: str, advance: Callable[[i
     parts = session.query_rows(f"SHOW INDEX FROM {copy}")
     needed = {name for _, repeats, name, _, column, *_ in parts if not (int(repeats) and column)}
     unneeded = {name for _, _, name, *_ in parts} - needed
-    drops = "".join(f", DROP KEY {quote_qualified_name(name)}" for name in unneeded)
+    drops = "".join(f", DROP KEY {quote_sql_identifier(name)}" for name in unneeded)
     session.run(f"ALTER TABLE {copy} ADD {_NUMBER} BIGINT, ADD KEY {_NUMBER} ({_NUMBER}){drops}")
     columns = ", ".join(column.quoted for column in work.logged.columns)
     insert = {copy: f"INSERT INTO {copy} ({_NUMBER}, {columns})"}
@@ -78,7 +80,7 @@ def _obstacles_sql(structure: TableStructure) -> Iterator[str]:
     """Yield joins that find the rows `c` whose unique values are taken or whose parent is gone."""
 
     def values(names: Sequence[str]) -> list[str]:
-        return [f"c.{quote_qualified_name(name)}" for name in names]
+        return [f"c.{quote_sql_identifier(name)}" for name in names]
 
     for names in dict.fromkeys(map(tuple, (structure.key, *structure.unique_keys))):
         equal = columns_equal_values_sql("t", names, values(names))
@@ -88,5 +90,5 @@ def _obstacles_sql(structure: TableStructure) -> Iterator[str]:
         given = " AND ".join(f"NOT {value} <=> NULL" for value in values(key.columns))
         yield (
             f"LEFT JOIN {key.parent_table.sql} t ON {equal}"
-            f" WHERE t.{quote_qualified_name(key.referenced_columns[0])} IS NULL AND {given}"
+            f" WHERE t.{quote_sql_identifier(key.referenced_columns[0])} IS NULL AND {given}"
         )

@@ -9,10 +9,11 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus.procedures.mistakes.errors import UndoRefusedError
-from kingbus.procedures.mistakes.table_structures import SchemaReader, TableStructure, quote_qualified_name
+from kingbus.procedures.mistakes.table_structures import SchemaReader, TableStructure
 from kingbus.procedures.undo.session import Session
 from kingbus.statements.statement import QualifiedTableName
 from kingbus.statements.table_history import TableDdlHistory
+from kingbus.texts import quote_sql_identifier
 
 _COPY_DETECTION_SAMPLE_ROWS: Final = 1000
 
@@ -50,8 +51,8 @@ def _tables_may_share_rows(
     common &= {it.name.lower() for it in old.columns}
     if 2 * len(common) < len(old.columns):
         return False
-    names = sorted(map(quote_qualified_name, common))
-    key = list(map(quote_qualified_name, old.key)) if common.issuperset(old.key) else []
+    names = sorted(map(quote_sql_identifier, common))
+    key = list(map(quote_sql_identifier, old.key)) if common.issuperset(old.key) else []
     alike = [f"(CAST(o.{it} AS BINARY) <=> CAST(n.{it} AS BINARY))" for it in names if it not in key]
     # Treat two rows with the same key as copies if most of their other columns match, because the copying or the
     # application may have changed some values.

@@ -17,7 +17,7 @@ from kingbus.procedures.mistakes.log.later_log import UNDO_MARKER_SAVEPOINT_NAME
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.procedures.mistakes.log.parent_keys import ParentKeyReuseDetector
 from kingbus.procedures.mistakes.row_files import KEYS_FILE_SUFFIX, list_rows_needing_backfill, write_rows_to_json_file
-from kingbus.procedures.mistakes.table_structures import SchemaReader, Trigger
+from kingbus.procedures.mistakes.table_structures import Trigger
 from kingbus.procedures.progress import ProgressBarUpdate, begin_progress_bar_phase
 from kingbus.procedures.undo import triggers
 from kingbus.procedures.undo.checks import UndoSafetyChecks
@@ -79,7 +79,7 @@ class TransactionUndoRunner:
         except NoRowImagesError as error:
             # The transactions have no row events. If a table is system-versioned, report that instead, because MariaDB
             # logs changes to transaction-versioned tables as statements whatever the binlog_format.
-            catalogue = self._create_schema_reader()
+            catalogue = self._session.create_schema_reader()
             for table in error.tables:
                 catalogue.check_not_system_versioned(table)
             raise
@@ -318,12 +318,8 @@ class TransactionUndoRunner:
             )
         self._check_definitions_unchanged()
 
-    def _create_schema_reader(self) -> SchemaReader:
-        session = self._session
-        return SchemaReader(session.query_rows, session.read_grants(), is_mariadb=session.is_mariadb)
-
     def _check_definitions_unchanged(self) -> None:
-        catalogue = self._create_schema_reader()
+        catalogue = self._session.create_schema_reader()
         for work in self._plan.tables:
             if catalogue.read_undoable_table(work.structure.table) != work.structure:
                 raise KingbusError(f"{work.structure.table} was altered a moment ago", hint="repeat the command")

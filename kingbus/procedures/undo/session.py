@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.inputs.addresses import Address
+from kingbus.procedures.mistakes.table_structures import SchemaReader
 from kingbus.procedures.undo import rights
 from kingbus.rows.sessions import (
     SESSION_SETUP_STATEMENTS,
@@ -147,6 +148,9 @@ class Session:
     def read_grants(self) -> Grants:
         with self._exclusive_client() as client:
             return client.read_current_user_grants()
+
+    def create_schema_reader(self) -> SchemaReader:
+        return SchemaReader(self.query_rows, self.read_grants(), is_mariadb=self.is_mariadb)
 
     def require_privileges(self, needs: PrivilegeRequirements, tables: Collection[QualifiedTableName] = ()) -> None:
         """Raise KingbusError if the MySQL user lacks any of the privileges `needs`. Table privileges are checked on

@@ -10,8 +10,9 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
-from kingbus.procedures.mistakes.table_structures import quote_qualified_name
 from kingbus.rows.definitions import ColumnDefinition
+from kingbus.statements.statement import QualifiedTableName
+from kingbus.texts import quote_sql_identifier
 
 _OFF_PAGE_COLUMN_TYPES: Final = {"varchar": "text", "varbinary": "blob"}
 _INDEXED_BYTES_MAX: Final = 3072
@@ -34,7 +35,7 @@ class TemporaryTableDdlBuilder:
         self._logged = logged
         self._defined = {each.name: each for each in logged.structure.columns if not each.is_hidden}
         self._real = self._model = logged.structure.table.sql
-        self._bare = quote_qualified_name(logged.structure.table.schema, f"#kingbus_o{number}")
+        self._bare = QualifiedTableName(logged.structure.table.schema, f"#kingbus_o{number}").sql
 
     def work_around_error(self, code: int) -> bool:
         """After the server rejected a CREATE TEMPORARY TABLE with the error `code`, switch to definitions that avoid
@@ -53,7 +54,7 @@ class TemporaryTableDdlBuilder:
         without defaults that refer to other columns. Yield nothing unless such a default has caused an error.
         """
         if self._model == self._bare:
-            columns = ", ".join(map(quote_qualified_name, self._defined))
+            columns = ", ".join(map(quote_sql_identifier, self._defined))
             yield f"DROP TEMPORARY TABLE IF EXISTS {self._bare}"
             # Give the temporary table a dummy primary key, because the server may require every table to have a primary
             # key.
@@ -62,7 +63,7 @@ class TemporaryTableDdlBuilder:
                 f" SELECT {columns} FROM {self._real} LIMIT 0"
             )
             for each in filter(_may_enum_members_be_misreported, self._defined.values()):
-                yield f"ALTER TABLE {self._bare} ALTER {quote_qualified_name(each.name)} DROP DEFAULT"
+                yield f"ALTER TABLE {self._bare} ALTER {quote_sql_identifier(each.name)} DROP DEFAULT"
 
     def create_temporary_table_sql(self, name: str, own: str, places: Iterable[int]) -> str:
         """Build the CREATE TEMPORARY TABLE statement for the table `name`. For each index N in `places`, it gets a
@@ -75,7 +76,7 @@ class TemporaryTableDdlBuilder:
             column = self._defined[logged.columns[at].name]
             type_ = column.declared_type
             if _may_enum_members_be_misreported(column):
-                copied.append(f"t.{quote_qualified_name(column.name)} AS c{at}")
+                copied.append(f"t.{quote_sql_identifier(column.name)} AS c{at}")
                 continue
             if self.is_wide and column.max_length_bytes > _INDEXED_BYTES_MAX and at not in logged.key:
                 type_ = _OFF_PAGE_COLUMN_TYPES.get(column.type, type_)

@@ -20,10 +20,10 @@ from typing import Final
 from kingbus.procedures.mistakes.comparison import values_identical_sql
 from kingbus.procedures.mistakes.log.changes import LaterRowOutcome, NetRowChange, columns_to_verify
 from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
-from kingbus.procedures.mistakes.table_structures import quote_qualified_name
 from kingbus.procedures.undo.stage_tables import TemporaryTableDdlBuilder
 from kingbus.servers.foreign_keys import ForeignKey
-from kingbus.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, INSERT
+from kingbus.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, INSERT, QualifiedTableName
+from kingbus.texts import quote_sql_identifier
 
 _KEPT, _PUT_BACK, _CLOCK = "012"
 """The codes in the per-row column mask of an undo, one character for each column of an updated row: 0 keeps the current
@@ -92,7 +92,7 @@ class UndoSqlBuilder:
         schema = logged.structure.table.schema
         self.tables = TemporaryTableDdlBuilder(logged, number)
         self._names = {
-            each: quote_qualified_name(schema, f"#kingbus_{each}_{number}") for each in _TEMPORARY_TABLE_ALIASES
+            each: QualifiedTableName(schema, f"#kingbus_{each}_{number}").sql for each in _TEMPORARY_TABLE_ALIASES
         }
         self._names["t"] = logged.structure.table.sql
 
@@ -353,7 +353,7 @@ class UndoSqlBuilder:
         """
 
         def value(literal: str, at: int) -> str:
-            charset = quote_qualified_name(self._columns[at].charset)
+            charset = quote_sql_identifier(self._columns[at].charset)
             text = f"CONVERT({literal} USING {charset})" if literal.startswith("X'") else literal
             return f"{text} AS c{at}"
 
@@ -566,7 +566,7 @@ class UndoSqlBuilder:
 
     def _from_orphan_rows_sql(self, key: ForeignKey) -> str:
         places = [self._logged.places.get(name, -1) for name in key.columns]
-        own = [f"t.{quote_qualified_name(name)}" for name in key.columns]
+        own = [f"t.{quote_sql_identifier(name)}" for name in key.columns]
         rows, written = self._join_by_all_values_sql("w"), "TRUE"
         if self._key:
             rows = f"{self._from_tables_sql('pw')} {self._join_real_table_sql('w')}"
@@ -647,7 +647,7 @@ class UndoSqlBuilder:
         Statistics are often stale after a mass DELETE or UPDATE, and the optimizer might then scan the real table once
         for each row.
         """
-        index = f"FORCE INDEX ({quote_qualified_name(self._logged.structure.key_index_name)})"
+        index = f"FORCE INDEX ({quote_sql_identifier(self._logged.structure.key_index_name)})"
         return f"{how} {self._names['t']} {real} {index} ON {self._columns_equal_sql(real, alias, self._key)}"
 
     def _join_by_all_values_sql(self, alias: str) -> str:
@@ -740,7 +740,7 @@ def count_orphan_rows_sql(key: ForeignKey) -> str:
 
     The undo runs the query before and after its changes, in one snapshot, to detect orphans that triggers create.
     """
-    own = [f"c.{quote_qualified_name(name)}" for name in key.columns]
+    own = [f"c.{quote_sql_identifier(name)}" for name in key.columns]
     return f"SELECT COUNT(*) FROM {key.child_table.sql} c {_orphan_join_and_where_sql(key, own, 'TRUE')}"
 
 
@@ -764,7 +764,7 @@ def _row_number_filter_sql(numbers: Sequence[int]) -> str:
 
 def columns_equal_values_sql(alias: str, names: Sequence[str], values: Sequence[str]) -> str:
     both = zip(names, values, strict=True)
-    return " AND ".join(f"{alias}.{quote_qualified_name(name)} = {value}" for name, value in both)
+    return " AND ".join(f"{alias}.{quote_sql_identifier(name)} = {value}" for name, value in both)
 
 
 def _orphan_join_and_where_sql(key: ForeignKey, values: Sequence[str], condition: str) -> str:
@@ -772,5 +772,5 @@ def _orphan_join_and_where_sql(key: ForeignKey, values: Sequence[str], condition
     return (
         f"LEFT JOIN {key.parent_table.sql} r ON "
         f"{columns_equal_values_sql('r', key.referenced_columns, values)}"
-        f" WHERE ({condition}) AND {given} AND r.{quote_qualified_name(key.referenced_columns[0])} <=> NULL"
+        f" WHERE ({condition}) AND {given} AND r.{quote_sql_identifier(key.referenced_columns[0])} <=> NULL"
     )

@@ -6,7 +6,6 @@ from typing import Any, Final
 
 from kingbus.procedures.mistakes.errors import UndoRefusedError
 from kingbus.procedures.mistakes.log.logged_tables import TableChangeDecoder
-from kingbus.procedures.mistakes.table_structures import quote_qualified_name
 from kingbus.procedures.undo import triggers
 from kingbus.procedures.undo.hazards import find_on_update_cascade_keys
 from kingbus.procedures.undo.reports import TableUndoReport
@@ -16,6 +15,7 @@ from kingbus.rows.sessions import SET_NON_STRICT_MODE_SQL, SET_STRICT_MODE_SQL
 from kingbus.servers.errors import ServerError
 from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, INSERT
+from kingbus.texts import quote_sql_identifier
 
 _UNIQUE_KEY_PASSES_MAX: Final = 50
 _SET_TIMESTAMP_MAX: Final = 2**31 - 1
@@ -162,7 +162,7 @@ class TableUndo:
                 self.has_replaced_rows |= change.is_key_taken_over
                 yield from self.stage.temporary_rows_for_change(number, change)
 
-        self._session.run(f"USE {quote_qualified_name(self.structure.table.schema)}")
+        self._session.run(f"USE {quote_sql_identifier(self.structure.table.schema)}")
         # Turn strict SQL mode off while creating the temporary tables, because it rejects some existing types, such as
         # an ENUM with a duplicate member.
         self._session.run(SET_NON_STRICT_MODE_SQL)
@@ -539,20 +539,13 @@ class TableUndo:
         names = ", ".join(trigger.name for trigger in structure.triggers)
         cause = f"; see trigger {names}" if names else ""
         checks = [(stage.select_first_misrestored_row_sql(), f"would not have its former values{cause}")]
-        if is_disturbed and CHANGE_KIND_DELETE in self.planned:
-            checks.append(
-                (
-                    stage.select_row_not_deleted_by_undo_sql(),
-                    "would be deleted by the undo, but put there again by a trigger",
-                )
+        if CHANGE_KIND_DELETE in self.planned and (is_disturbed or self.has_time_zone_dependent_column):
+            what = (
+                "would be deleted by the undo, but put there again by a trigger"
+                if is_disturbed
+                else "would not be removed by the undo, although the selected transactions inserted it"
             )
-        elif self.has_time_zone_dependent_column and CHANGE_KIND_DELETE in self.planned:
-            checks.append(
-                (
-                    stage.select_row_not_deleted_by_undo_sql(),
-                    "would not be removed by the undo, although the selected transactions inserted it",
-                )
-            )
+            checks.append((stage.select_row_not_deleted_by_undo_sql(), what))
         self.verify_copied_values()
         checks += [
             (stage.select_first_orphan_sql(key), f"would refer to a row that is gone: {key}")

@@ -12,12 +12,13 @@ from typing import Final
 from kingbus.errors import KingbusError
 from kingbus.procedures.mistakes.comparison import values_identical_sql
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
-from kingbus.procedures.mistakes.table_structures import SchemaReader, TableStructure, quote_qualified_name
+from kingbus.procedures.mistakes.table_structures import SchemaReader, TableStructure
 from kingbus.procedures.undo.plans import UndoPlan
 from kingbus.procedures.undo.table_work import TableUndo
 from kingbus.rows.definitions import QueryFunction
 from kingbus.statements.history import is_shadow_table_name
 from kingbus.statements.statement import INSERT, SYSTEM_SCHEMAS_SQL, QualifiedTableName
+from kingbus.texts import quote_sql_identifier
 
 _SHARED_COLUMN_RATIO_MIN: Final = 0.8
 """The fraction of the narrower table's columns that two tables must have in common before one is suspected to be a copy
@@ -119,7 +120,7 @@ def _count_rows_in_both_tables(work: TableUndo, structure: TableStructure, other
         name = column.name.lower()
         if name not in places or column.is_hidden:
             continue
-        theirs, (value,) = (f"r.{quote_qualified_name(name)}", work.stage.qualify_column_names("l", [name]))
+        theirs, (value,) = (f"r.{quote_sql_identifier(name)}", work.stage.qualify_column_names("l", [name]))
         if name in structure.key:
             if column.charset != "binary":
                 value = f"CONVERT({value} USING {column.charset}) COLLATE {column.collation}"

@@ -4,10 +4,10 @@ and a differing range is narrowed down to single rows and columns.
 
 import random
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice
+from itertools import batched
 from typing import Any, Final
 
 from kingbus.errors import KingbusError
@@ -226,11 +226,12 @@ class TableComparison:
             return self._are_keyless_rows_equal(queries, chunk)
         buckets = _find_differing_rows(self._query_both_until_conclusive(queries.bucket_checksums_query(chunk)), 1)
         largest = max((totals[0] for totals in buckets.values()), default=1)
-        for batch in _split_into_batches(list(buckets), max(1, _LISTED_ROWS_MAX // largest // 4)):
+        for batch in batched(buckets, max(1, _LISTED_ROWS_MAX // largest // 4), strict=False):
             rows = queries.restrict_to_buckets_sql(chunk, batch)
             listed = self._query_both_until_conclusive(queries.row_hashes_query(rows, _LISTED_ROWS_MAX))
             keys = sorted(_find_differing_rows(listed, len(queries.key)), key=_natural_sort_key)
-            for some in _split_into_batches(keys, max(1, min(200, _COLUMN_HASHES_PER_QUERY // len(queries.columns)))):
+            size = max(1, min(200, _COLUMN_HASHES_PER_QUERY // len(queries.columns)))
+            for some in batched(keys, size, strict=False):
                 if not self._are_rows_equal_on_reread(queries, some):
                     return False
             if max(map(len, listed)) >= _LISTED_ROWS_MAX:
@@ -389,12 +390,6 @@ def _find_differing_rows(results: Sequence[QueryResultRows], key_width: int) -> 
 
 def _natural_sort_key(key: IndexKeyValues) -> list[tuple[int, str]]:
     return [(len(value or ""), value or "") for value in key]
-
-
-def _split_into_batches[T](items: Sequence[T], size: int) -> Iterator[list[T]]:
-    rest = iter(items)
-    while batch := list(islice(rest, size)):
-        yield batch
 
 
 def _sleep_random_interval() -> None:

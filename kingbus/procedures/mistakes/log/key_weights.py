@@ -5,8 +5,8 @@ collation weights, because only the server knows whether 'José' and 'JOSE ' are
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from kingbus.procedures.mistakes.table_structures import quote_qualified_name
 from kingbus.rows.definitions import ColumnDefinition, QueryFunction
+from kingbus.texts import quote_sql_identifier
 
 KeyValueLiterals = tuple[str, ...]
 """The value of a key, as one SQL literal for each of the key's columns."""
@@ -79,6 +79,6 @@ def _weight_string_sql(text: str, column: ColumnDefinition) -> str:
 
 def _collated_literal_sql(literal: str, column: ColumnDefinition) -> str:
     return (
-        f"CONVERT({literal} USING {quote_qualified_name(column.charset)}) "
-        f"COLLATE {quote_qualified_name(column.collation)}"
+        f"CONVERT({literal} USING {quote_sql_identifier(column.charset)}) "
+        f"COLLATE {quote_sql_identifier(column.collation)}"
     )

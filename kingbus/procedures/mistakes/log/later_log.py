@@ -15,9 +15,8 @@ from kingbus.procedures.mistakes.log.detours import IndirectWriteDetector
 from kingbus.procedures.mistakes.log.event_cutter import EventSplitter
 from kingbus.procedures.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.procedures.mistakes.log.spools import RowEventGroup
-from kingbus.procedures.mistakes.table_structures import SchemaReader
+from kingbus.procedures.mistakes.table_structures import SchemaReader, TableStructure
 from kingbus.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
-from kingbus.servers.foreign_keys import ForeignKey
 from kingbus.statements.statement import (
     CHANGE_KIND_DDL,
     INSERT,
@@ -43,15 +42,15 @@ class LaterChangeCollector:
     collected too, which at worst refuses a safe undo.
     """
 
-    def __init__(self, mistake: UnwantedTransactions, keys: Iterable[ForeignKey]) -> None:
+    def __init__(self, mistake: UnwantedTransactions, structures: Iterable[TableStructure]) -> None:
         """Decide which tables' later changes to collect: the tables that the transactions to undo (`mistake`) changed,
-        and their parent tables through the foreign keys `keys`.
+        and their parent tables through the foreign keys in `structures`.
         """
         self.tables = {table: use.turn for table, use in mistake.uses.items()}
         """The tables whose row changes by other transactions are collected. Each table maps to N, meaning that
         collection starts after the Nth transaction to undo.
         """
-        for key in keys:
+        for key in (key for structure in structures for key in structure.foreign_keys_to_parents):
             if (use := mistake.uses[key.child_table]).row_change_kinds != {INSERT} or key.on_update_rule:
                 self.tables[key.parent_table] = min(use.turn, self.tables.get(key.parent_table, use.turn))
         self.cutter = EventSplitter(self._handle_event, "the later log")

@@ -8,7 +8,8 @@ import pytest
 
 from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.recover.options import format_exactness_verdict, parse_without_gtids
+from kingbus.cli.common.selection import parse_gtid_arguments
+from kingbus.cli.recover.options import format_exactness_verdict
 from kingbus.inputs.addresses import Address
 from kingbus.procedures.recovery import checks, evidence, steps
 from kingbus.procedures.recovery.nodes import RelayNodeSelector
@@ -228,11 +229,13 @@ def test_resumed_recovery_must_skip_the_same_gtids_as_the_earlier_run(
 
 
 def test_transactions_to_skip_can_be_given_as_a_gtid_set() -> None:
-    assert parse_without_gtids([f"{SOURCE}:5", f"{SOURCE}:7-8,{OWN}:1"]) == GtidSet.parse(f"{SOURCE}:5:7-8,{OWN}:1")
-    assert parse_without_gtids(["0-1-9,0-1-11"]).count() == 2
+    assert parse_gtid_arguments([f"{SOURCE}:5", f"{SOURCE}:7-8,{OWN}:1"], "--without") == GtidSet.parse(
+        f"{SOURCE}:5:7-8,{OWN}:1"
+    )
+    assert parse_gtid_arguments(["0-1-9,0-1-11"], "--without").count() == 2
     for wrong in ("5", f"{SOURCE}:1-200001", "", " ", ","):
         with pytest.raises(UsageError, match="--without"):
-            parse_without_gtids([wrong])
+            parse_gtid_arguments([wrong], "--without")
 
 
 def test_a_transaction_that_is_already_applied_cannot_be_skipped() -> None:
