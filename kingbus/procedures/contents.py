@@ -5,13 +5,12 @@ reveal such tables. Only each table's first row is read.
 from collections.abc import Mapping
 from typing import Final
 
-from kingbus.servers.errors import ServerRefusedError
+from kingbus.servers.errors import ER_LOCK_WAIT_TIMEOUT, ServerRefusedError
 from kingbus.servers.server import AdminServerConnection
 from kingbus.statements.statement import SYSTEM_SCHEMAS_SQL, QualifiedTableName
 
 _QUERY_SECONDS_MAX: Final = 120.0
 _LOCK_WAIT_TIMEOUT_SECONDS: Final = 1
-_ER_LOCK_WAIT_TIMEOUT: Final = 1205
 _LOCKED_TABLE_MARKER: Final = object()
 _USER_TABLES_QUERY: Final = (
     "SELECT table_schema, table_name, engine FROM information_schema.tables"  # noqa: S608
@@ -71,4 +70,4 @@ def _read_first_row(server: AdminServerConnection, table: QualifiedTableName) ->
     try:
         return server.rows(f"SELECT * FROM {table.sql} LIMIT 1", seconds=_QUERY_SECONDS_MAX)  # noqa: S608
     except ServerRefusedError as error:
-        return _LOCKED_TABLE_MARKER if error.code == _ER_LOCK_WAIT_TIMEOUT else None
+        return _LOCKED_TABLE_MARKER if error.code == ER_LOCK_WAIT_TIMEOUT else None

@@ -2,13 +2,13 @@
 a node of the kingbus cluster.
 """
 
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminApiError, AdminClient
 
 HTTP_STATUS_NO_REPLY = 0
-HTTP_STATUS_UNAVAILABLE = 503
 
 
 class ClusterConnection(Protocol):
@@ -30,6 +30,6 @@ def prepare_retry_of_failed_request(member: ClusterConnection, error: AdminApiEr
     A retry makes sense if the cluster has no leader (HTTP 503), or if the current node is unreachable and another node
     answers.
     """
-    if error.status not in {HTTP_STATUS_NO_REPLY, HTTP_STATUS_UNAVAILABLE}:
+    if error.status not in {HTTP_STATUS_NO_REPLY, HTTPStatus.SERVICE_UNAVAILABLE}:
         return False
-    return member.switch_member() or error.status == HTTP_STATUS_UNAVAILABLE
+    return member.switch_member() or error.status == HTTPStatus.SERVICE_UNAVAILABLE

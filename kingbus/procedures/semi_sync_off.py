@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, wait
 from contextlib import closing, suppress
 from functools import partial
+from http import HTTPStatus
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
@@ -22,7 +23,6 @@ from kingbus.procedures.loop import POLL_INTERVAL_SECONDS_MIN
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.semi_sync import poll_until_semi_sync_ready
 from kingbus.procedures.shared import exit_notice, rights, statements
-from kingbus.procedures.shared.next_source import HTTP_STATUS_CONFLICT
 from kingbus.procedures.shared.old_source import OldSourceController, kill_committing_sessions
 from kingbus.procedures.shared.relay import get_source_address, is_relay_source
 from kingbus.servers.errors import ServerConnectionLostError, ServerRefusedError
@@ -198,7 +198,7 @@ def _record_commits_are_unprotected(
     try:
         member.api.put_binlog_syncer_unsafe(body, channel=channel, seconds=exit_notice.GUARD_WARNING_SECONDS)
     except AdminApiError as error:
-        if error.status == HTTP_STATUS_CONFLICT:
+        if error.status == HTTPStatus.CONFLICT:
             raise
         return False
     return True
@@ -310,7 +310,7 @@ def _disable_relay_semi_sync(member: ClusterConnection, channel: str) -> str | N
     try:
         member.api.patch_binlog_syncer_config({"semi_sync": False}, channel=channel, seconds=RESPONSE_TIMEOUT_SECONDS)
     except AdminApiError as error:
-        if error.status != HTTP_STATUS_CONFLICT:
+        if error.status != HTTPStatus.CONFLICT:
             raise _RelayNotUpdatedError(str(error)) from error
         return "the relay has not seen yet that semi-sync is off"
     return None

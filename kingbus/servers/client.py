@@ -26,7 +26,7 @@ from kingbus.mysql.errors import ProtocolError
 from kingbus.mysql.providers import PROVIDER_VARIABLES, identify_provider
 from kingbus.security.secrets import Secret
 from kingbus.servers.dialect import ReplicationSqlDialect
-from kingbus.servers.errors import ServerConnectionLostError, ServerRefusedError, naming_the_attempt
+from kingbus.servers.errors import ER_ACCESS_DENIED, ServerConnectionLostError, ServerRefusedError, naming_the_attempt
 from kingbus.servers.hung_polls import waiting_for_hung_poll
 from kingbus.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
 from kingbus.servers.own_server import LoginOrigin
@@ -48,7 +48,6 @@ from kingbus.texts import decode_if_bytes
 
 RowByColumnName = dict[str, Any]
 
-_ER_ACCESS_DENIED: Final = 1045
 _MULTI_STATEMENTS_ON: Final = b"\0\0"
 _MULTI_STATEMENTS_OFF: Final = b"\1\0"
 _CONNECTION_LOST_ERROR_CODES: Final = frozenset((0, 1053, 1927, 2002, 2003, 2006, 2013, 2055, 3169, 4031))
@@ -125,7 +124,7 @@ def open_mysql_connection(
             connection.connect()
         except pymysql.err.MySQLError as error:
             # Servers count failed logins, and an empty password is mostly a try before the question for it.
-            is_try = not connection.password and error.args[:1] == (_ER_ACCESS_DENIED,)
+            is_try = not connection.password and error.args[:1] == (ER_ACCESS_DENIED,)
             if origin and error.args and not is_try and origin.switch_after(error.args[0]):
                 return log_in(context)
             raise
@@ -359,7 +358,7 @@ class BlockingDatabaseClient(ServerQueries):
         try:
             return self._log_in_with(first)
         except ServerRefusedError as error:
-            for other in self._password.list_alternatives(first) if error.code == _ER_ACCESS_DENIED else ():
+            for other in self._password.list_alternatives(first) if error.code == ER_ACCESS_DENIED else ():
                 with contextlib.suppress(ServerRefusedError):
                     connection = self._log_in_with(other)
                     self._password.note_accepted(self.address, other)
@@ -431,7 +430,7 @@ def _translate_pymysql_errors(address: str, *, denied_hint: str = "") -> Iterato
         code = error.args[0] if error.args and isinstance(error.args[0], int) else 0
         text = pymysql_error_text(error)
         if code not in _CONNECTION_LOST_ERROR_CODES:
-            hint = denied_hint if code == _ER_ACCESS_DENIED else ""
+            hint = denied_hint if code == ER_ACCESS_DENIED else ""
             raise ServerRefusedError(f"{address}: {text} (error {code})", code, hint=hint) from error
         raise ServerConnectionLostError(f"{address}: {text or 'connection lost'}") from error
     except OSError as error:

@@ -12,6 +12,9 @@ from kingbus.problems import ProblemCode
 
 _ACCESS_DENIED_ERROR_CODES: Final = frozenset((1044, 1142, 1143, 1227))
 ER_TOO_MANY_CONNECTIONS: Final = 1040
+ER_ACCESS_DENIED: Final = 1045
+ER_NO_SUCH_THREAD: Final = 1094
+ER_LOCK_WAIT_TIMEOUT: Final = 1205
 _UNSUPPORTED_FEATURE_ERROR_CODES: Final = frozenset((1193, 1146, 1109, 1064, 1682, 1049))
 CR_SSL_CONNECTION_ERROR: Final = 2026
 """A client's error for a server whose TLS fails or is missing."""

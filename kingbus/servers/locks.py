@@ -8,9 +8,8 @@ from typing import Final
 
 from kingbus.servers.client import BlockingDatabaseClient
 from kingbus.servers.dialect import ReplicationSqlDialect
-from kingbus.servers.errors import ServerRefusedError
+from kingbus.servers.errors import ER_LOCK_WAIT_TIMEOUT, ServerRefusedError
 
-_ER_LOCK_WAIT_TIMEOUT: Final = 1205
 _BACKUP_LOCK_ERROR_CODE: Final = 3857
 LOCK_WAIT_THREAD_STATES: Final = frozenset(
     f"Waiting for {kind} lock" for kind in ("table metadata", "table level", "global read", "commit", "backup")
@@ -34,13 +33,13 @@ def find_active_backup_lock(server: BlockingDatabaseClient, dialect: Replication
     string if there is none, or if the user may not test for it.
     """
     if dialect.is_mariadb:
-        is_locked = _run_and_get_error_code(server, MARIADB_LOCK_PROBE) == _ER_LOCK_WAIT_TIMEOUT
+        is_locked = _run_and_get_error_code(server, MARIADB_LOCK_PROBE) == ER_LOCK_WAIT_TIMEOUT
         return "FLUSH TABLES WITH READ LOCK or BACKUP STAGE" if is_locked else ""
     stop = f"{dialect.stop_replica_statement} {_BACKUP_LOCK_PROBE_SQL}"
     if dialect.version >= (8,) and _run_and_get_error_code(server, stop) == _BACKUP_LOCK_ERROR_CODE:
         return "LOCK INSTANCE FOR BACKUP"
     server.ask("SET @lock_wait = @@SESSION.lock_wait_timeout, SESSION lock_wait_timeout = 1")
-    is_locked = _run_and_get_error_code(server, f"SELECT {_READ_LOCK_PROBE_SQL}") == _ER_LOCK_WAIT_TIMEOUT
+    is_locked = _run_and_get_error_code(server, f"SELECT {_READ_LOCK_PROBE_SQL}") == ER_LOCK_WAIT_TIMEOUT
     server.ask("SET SESSION lock_wait_timeout = @lock_wait")
     return "FLUSH TABLES WITH READ LOCK" if is_locked else ""
 

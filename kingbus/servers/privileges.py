@@ -245,16 +245,8 @@ class Grants:
         """
         lacked = self._missing_privileges(needs, dialect, tables)
         granted = format_grants_by_level((name, level) for _, name, level in lacked)
-        if not granted:
-            return []
-        user, _, host = self.account.rpartition("@")
-        statements = [f"GRANT {what} TO {quoted(user)}@{quoted(host)}" for what in granted]
-        # Switch `super_read_only` off around the GRANT statements, which it would refuse. `read_only` stays on
-        # meanwhile.
-        if is_super_read_only:
-            setting = "SET GLOBAL super_read_only = {}".format
-            statements = [setting("OFF"), *statements, setting("ON")]
-        return ["SET sql_log_bin = 0", *statements, "SET sql_log_bin = 1"]
+        statements = [f"GRANT {what} TO {quote_account(self.account)}" for what in granted]
+        return surround_as_unlogged(statements, is_super_read_only=is_super_read_only) if granted else []
 
     def _missing_privileges(
         self, needs: PrivilegeRequirements, dialect: ReplicationSqlDialect, tables: Collection[QualifiedTableName]
@@ -268,6 +260,20 @@ class Grants:
 
 
 ALL_PRIVILEGES_GRANTS: Final = Grants(lines=(f"GRANT {ALL_PRIVILEGES} ON *.* TO anybody",))
+
+
+def quote_account(account: str) -> str:
+    """Spell `user@host`, as CURRENT_USER() shows it, for a statement."""
+    user, _, host = account.rpartition("@")
+    return f"{quoted(user)}@{quoted(host)}"
+
+
+def surround_as_unlogged(statements: list[str], *, is_super_read_only: bool) -> list[str]:
+    """Add the statements with which an administrator keeps a change of accounts out of the binary log."""
+    # Switch `super_read_only` off around the statements, which it would refuse. `read_only` stays on meanwhile.
+    if is_super_read_only:
+        statements = ["SET GLOBAL super_read_only = OFF", *statements, "SET GLOBAL super_read_only = ON"]
+    return ["SET sql_log_bin = 0", *statements, "SET sql_log_bin = 1"]
 
 
 def format_grants_by_level(privileges: Iterable[tuple[str, QualifiedTableName]]) -> list[str]:

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.inputs.addresses import Address
-from kingbus.servers.errors import CR_SSL_CONNECTION_ERROR
+from kingbus.servers.errors import CR_SSL_CONNECTION_ERROR, ER_ACCESS_DENIED
 
 _FILTER_COLUMN_PREFIXES: Final = ("Replicate_Do", "Replicate_Ignore", "Replicate_Wild", "Replicate_Rewrite")
 _IGNORE_SERVER_IDS_COLUMN: Final = "Replicate_Ignore_Server_Ids"
@@ -29,7 +29,6 @@ _IDLE_APPLIER_STATE_TEXT: Final = "has read all relay log"
 The state has no numeric code.
 """
 _DISK_FULL_STATES: Final = frozenset(("Waiting for disk space", "Waiting for someone to free space"))
-_ER_ACCESS_DENIED: Final = 1045
 _ER_SECURE_TRANSPORT_REQUIRED: Final = 3159
 _FATAL_DUMP_ERRORS: Final = frozenset((1236, 13114))
 """The I/O thread's error codes for a source that refuses to send its binlog. MySQL 8 reports the source's error 1236 as
@@ -157,7 +156,7 @@ class ReplicaStatus:
 
     @property
     def is_login_refused(self) -> bool:
-        return self.receive_error.number == _ER_ACCESS_DENIED
+        return self.receive_error.number == ER_ACCESS_DENIED
 
     @property
     def is_running(self) -> bool:

@@ -10,8 +10,7 @@ from typing import Final
 
 from kingbus.problems import Problem, ProblemCode
 from kingbus.servers.dialect import ReplicationSqlDialect
-from kingbus.servers.privileges import Grants, PrivilegeRequirement
-from kingbus.texts import quote_sql_string
+from kingbus.servers.privileges import Grants, PrivilegeRequirement, quote_account, surround_as_unlogged
 
 THREAD_POOL_BYPASS_OPTIONS: Final = {"extra_port": "3307", "extra_max_connections": "5"}
 """The my.cnf options that give MariaDB a second port, on which the relay can log in while the thread pool
@@ -47,9 +46,7 @@ def may_use_reserved_connection(grants: Grants, dialect: ReplicationSqlDialect) 
 
 def build_grant(account: str, dialect: ReplicationSqlDialect) -> str:
     """Build the GRANT that gives `account` (`user@host`) the reserved connection."""
-    user, _, host = account.rpartition("@")
-    name = f"{quote_sql_string(user)}@{quote_sql_string(host)}"
-    return f"GRANT {reserved_connection_privilege(dialect)} ON *.* TO {name}"
+    return f"GRANT {reserved_connection_privilege(dialect)} ON *.* TO {quote_account(account)}"
 
 
 def build_reserved_connection_grants(
@@ -59,10 +56,7 @@ def build_reserved_connection_grants(
 
     They are not logged, because the GRANT would stop a replica that lacks the account.
     """
-    steps = [build_grant(account, dialect)]
-    if is_super_read_only:
-        steps = ["SET GLOBAL super_read_only = OFF", *steps, "SET GLOBAL super_read_only = ON"]
-    return ["SET sql_log_bin = 0", *steps, "SET sql_log_bin = 1"]
+    return surround_as_unlogged([build_grant(account, dialect)], is_super_read_only=is_super_read_only)
 
 
 def max_connections_lockout_problem(address: str, grants: Grants, dialect: ReplicationSqlDialect) -> Problem | None:

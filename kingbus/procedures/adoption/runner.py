@@ -46,7 +46,7 @@ from kingbus.procedures.shared.relay import PromotionRelayClient, report_omissio
 from kingbus.procedures.shared.reserved_grant import grant_reserved_connection
 from kingbus.procedures.shared.rights import check
 from kingbus.procedures.shared.setup_site import UnguardedSiteNote
-from kingbus.servers.errors import ServerError, ServerRefusedError
+from kingbus.servers.errors import ER_LOCK_WAIT_TIMEOUT, ServerError, ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.read_facts import look
 from kingbus.servers.replica_status import ReplicaStatus
@@ -69,7 +69,6 @@ THIRD_PARTY_TOOLS_NOTE: Final = (
     "pt-online-schema-change, pt-table-checksum and gh-ost must be told where replicas of the "
     "relay are: see docs/operating/tools.md"
 )
-_ER_LOCK_WAIT_TIMEOUT: Final = 1205
 
 
 def _outwait_obstacles[T](check: Callable[[], T]) -> T:
@@ -413,7 +412,7 @@ class InstanceAddRun:
             try:
                 server.execute_statements(["SET SESSION lock_wait_timeout = 1", statements.fence(facts.dialect)])
             except ServerRefusedError as error:
-                if error.code != _ER_LOCK_WAIT_TIMEOUT:
+                if error.code != ER_LOCK_WAIT_TIMEOUT:
                     raise
                 # Pause before trying again to make the server read-only, so that the replication SQL thread and other
                 # blocked writers can proceed.

@@ -14,7 +14,7 @@ from kingbus.procedures.app_accounts.survey import survey_accounts
 from kingbus.procedures.shared import events, statements
 from kingbus.procedures.shared.unlogged import may_grant, read_definition, run_unlogged
 from kingbus.procedures.shared.upstreams import executed_at
-from kingbus.servers.errors import ServerRefusedError
+from kingbus.servers.errors import ER_LOCK_WAIT_TIMEOUT, ServerRefusedError
 from kingbus.servers.privileges import SEE_REPLICATION
 from kingbus.servers.read_facts import look
 from kingbus.servers.server import AdminServerConnection
@@ -23,7 +23,6 @@ from kingbus.texts import escape_and_truncate, quote_shell_word
 _CATCH_UP_SECONDS_MAX: Final = 60.0
 _CHANGES_PER_SESSION: Final = 50
 _ER_PARSE_ERROR: Final = 1064
-_ER_LOCK_WAIT_TIMEOUT: Final = 1205
 _REFUSES_HASHES_SQL: Final = (
     "SELECT 1 FROM information_schema.plugins WHERE plugin_type = 'PASSWORD VALIDATION'"
     " AND plugin_status = 'ACTIVE' AND @@strict_password_validation"
@@ -119,7 +118,7 @@ class AccountCopy:
         try:
             run_unlogged(self._replica, [sql for each in changes for sql in each.sql])
         except ServerRefusedError as error:
-            if error.code == _ER_LOCK_WAIT_TIMEOUT:
+            if error.code == ER_LOCK_WAIT_TIMEOUT:
                 raise
             if len(changes) > 1:
                 yield from (refusal for each in changes for refusal in self._run([each]))

@@ -3,13 +3,13 @@
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass
+from http import HTTPStatus
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.errors import KingbusError
 from kingbus.procedures.promotion import notes
 from kingbus.procedures.promotion.call_off import restore_servers
 from kingbus.procedures.promotion.observations import PromotionObservations
-from kingbus.procedures.shared.next_source import HTTP_STATUS_CONFLICT
 from kingbus.procedures.shared.observations import ConcurrentPromotionError, PromotionRecord
 from kingbus.procedures.shared.record import PromotionRecordStore
 from kingbus.procedures.shared.relay import PromotionRelayClient
@@ -46,7 +46,7 @@ class FailedPromotion:
                 record, is_recorded = (self.records.begin_call_off(record), True)
         except AdminApiError as error:
             is_open = (
-                self._was_promotion_called_off_elsewhere(record) if error.status == HTTP_STATUS_CONFLICT else is_open
+                self._was_promotion_called_off_elsewhere(record) if error.status == HTTPStatus.CONFLICT else is_open
             )
         if not (is_open or is_recorded):
             if not self.may_be_changed:

@@ -3,14 +3,15 @@ caught up. It changes no settings on the database servers.
 """
 
 from collections.abc import Callable
+from http import HTTPStatus
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.api_types import CandidateData, FailoverData
 from kingbus.errors import KingbusError
 from kingbus.procedures.loop import DeadlinePassedError, PollingLoop, SourceSwitchTimeoutError
-from kingbus.procedures.member import HTTP_STATUS_NO_REPLY, HTTP_STATUS_UNAVAILABLE, ClusterConnection
-from kingbus.procedures.shared.next_source import HTTP_STATUS_CONFLICT, SOURCE_REFUSED_HTTP_STATUS, FailoverRequest
+from kingbus.procedures.member import HTTP_STATUS_NO_REPLY, ClusterConnection
+from kingbus.procedures.shared.next_source import SOURCE_REFUSED_HTTP_STATUS, FailoverRequest
 from kingbus.texts import quote_shell_word
 
 POLL_SECONDS = 1.0
@@ -87,7 +88,7 @@ class RelaySourceSwitch:
                 # relay switched by itself or an earlier request got no answer.
                 self._reply = self._request.switch_relay_to_candidate(self._member.api, is_repeatable=True)
             except AdminApiError as error:
-                self._is_unsure |= error.status in {HTTP_STATUS_NO_REPLY, HTTP_STATUS_UNAVAILABLE}
+                self._is_unsure |= error.status in {HTTP_STATUS_NO_REPLY, HTTPStatus.SERVICE_UNAVAILABLE}
                 if error.status != SOURCE_REFUSED_HTTP_STATUS:
                     raise
                 # The relay refused to switch. Compare the replica's transactions with the relay's again, and keep
@@ -108,7 +109,7 @@ class RelaySourceSwitch:
         try:
             found = self._request.compare_candidate_with_relay(api)
         except AdminApiError as error:
-            if error.status == HTTP_STATUS_CONFLICT and api.get_binlog_server_nodes(channel=channel).get("by_position"):
+            if error.status == HTTPStatus.CONFLICT and api.get_binlog_server_nodes(channel=channel).get("by_position"):
                 raise PlaceNeededError(str(error)) from error
             raise
         if found["verdict"] == "unfit":

@@ -3,6 +3,7 @@
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
+from http import HTTPStatus
 from typing import Final, cast
 
 from kingbus.admin.api.client import AdminApiError
@@ -17,7 +18,6 @@ from kingbus.procedures.review.settings import (
     find_leftover,
 )
 from kingbus.procedures.shared import events
-from kingbus.procedures.shared.next_source import HTTP_STATUS_CONFLICT
 from kingbus.servers.behaviour.differences import hide_secrets
 from kingbus.servers.behaviour.handover import list_lapsed, update_values
 from kingbus.servers.behaviour.reading import Behaviour, read_behaviour
@@ -79,7 +79,7 @@ class SourceReview:
                 try:
                     return self._review(server)
                 except AdminApiError as error:
-                    if error.status != HTTP_STATUS_CONFLICT:
+                    if error.status != HTTPStatus.CONFLICT:
                         raise
             return self._review(server)
 

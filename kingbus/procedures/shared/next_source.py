@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
 API_REQUEST_SECONDS_MAX = 30.0
-HTTP_STATUS_CONFLICT = 409
 SOURCE_REFUSED_HTTP_STATUS = 502
 
 

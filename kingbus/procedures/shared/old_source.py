@@ -17,7 +17,12 @@ from kingbus.procedures.shared.observations import (
     SettingsBeforeFence,
 )
 from kingbus.servers.client import RowByColumnName
-from kingbus.servers.errors import ServerConnectionLostError, ServerRefusedError
+from kingbus.servers.errors import (
+    ER_LOCK_WAIT_TIMEOUT,
+    ER_NO_SUCH_THREAD,
+    ServerConnectionLostError,
+    ServerRefusedError,
+)
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.locks import MARIADB_LOCK_PROBE
 from kingbus.servers.read_facts import look
@@ -43,9 +48,7 @@ Each attempt blocks all writes.
 _UNHEARD_VALID_SECONDS: Final = 0.5
 """How long the relay is not asked again about a server that it could not reach."""
 _READ_ONLY_ATTEMPTS: Final = 2
-_LOCK_WAIT_TIMEOUT_ERROR_CODE: Final = 1205
 _ACCESS_DENIED_ERROR_CODES: Final = frozenset((1045, 1130, 1698))
-_ER_NO_SUCH_THREAD: Final = 1094
 _READING_THREAD_STATES: Final = frozenset(
     ("executing", "Sending data", "Sending to client", "Writing to net", "User sleep")
 )
@@ -199,7 +202,7 @@ class OldSourceController:
             else:
                 self._server.execute_statements(fencing, seconds=FENCE_SECONDS_MAX)
         except ServerRefusedError as error:
-            if error.code != _LOCK_WAIT_TIMEOUT_ERROR_CODE:
+            if error.code != ER_LOCK_WAIT_TIMEOUT:
                 raise
             # Making the server read-only timed out part way. Restore the previous settings, so that applications can
             # keep writing until the next attempt.
@@ -384,7 +387,7 @@ def kill_committing_sessions(server: AdminServerConnection) -> None:
         try:
             server.ask(f"KILL CONNECTION {row['Id']}")
         except ServerRefusedError as error:
-            if error.code != _ER_NO_SUCH_THREAD:
+            if error.code != ER_NO_SUCH_THREAD:
                 raise
 
 

@@ -5,12 +5,12 @@ If any cluster node runs a version without this feature, the progress is kept on
 """
 
 from dataclasses import replace
+from http import HTTPStatus
 from typing import Any, Final, cast
 
 from kingbus import api_types
 from kingbus.admin.api.client import AdminApiError
 from kingbus.procedures.member import ClusterConnection, prepare_retry_of_failed_request
-from kingbus.procedures.shared.next_source import HTTP_STATUS_CONFLICT
 from kingbus.procedures.shared.observations import (
     ConcurrentPromotionError,
     EventSchedulerState,
@@ -76,7 +76,7 @@ class PromotionRecordStore:
         try:
             self.begin_call_off(record)
         except AdminApiError as error:
-            if error.status != HTTP_STATUS_CONFLICT:
+            if error.status != HTTPStatus.CONFLICT:
                 raise
             return False
         return True

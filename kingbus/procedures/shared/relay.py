@@ -6,6 +6,7 @@ import secrets
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
+from http import HTTPStatus
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
@@ -27,7 +28,7 @@ from kingbus.procedures.channel import attachment
 from kingbus.procedures.loop import PollingLoop
 from kingbus.procedures.member import ClusterConnection
 from kingbus.procedures.shared import listener_tls, relay_users, replica_tls, setup_site, sightings
-from kingbus.procedures.shared.next_source import HTTP_STATUS_CONFLICT, FailoverRequest
+from kingbus.procedures.shared.next_source import FailoverRequest
 from kingbus.procedures.shared.node_load import count_other_replicas
 from kingbus.procedures.shared.observations import PromotionError, RelayState
 from kingbus.procedures.shared.read_only import is_read_only_by_operator
@@ -43,8 +44,6 @@ from kingbus.state.instances import DatabaseInstance
 
 API_REQUEST_SECONDS_MAX: Final = 10.0
 REACHABILITY_TEST_SECONDS_MAX: Final = 0.8
-_HTTP_FORBIDDEN: Final = 403
-_HTTP_NOT_FOUND: Final = 404
 _EMPTY_SOURCE_RECORD: Final[RetiredData] = {
     "mysql_addr": "",
     "server_uuid": "",
@@ -190,27 +189,15 @@ class PromotionRelayClient:
         )
 
     def _fetch_relay_users(self, otherwise: str) -> list[UserData]:
-        try:
-            return self._member.api.get_users(seconds=API_REQUEST_SECONDS_MAX)
-        except AdminApiError as error:
-            if error.status != _HTTP_FORBIDDEN:
-                raise
-            if not self._channel:
-                raise self._missing_admin_role_error(otherwise) from error
-            # The API account may not list all users. It may be restricted to one replication channel, so request only
-            # that channel's users.
-            return self._fetch_channel_users(otherwise)
-
-    def _fetch_channel_users(self, otherwise: str) -> list[UserData]:
-        try:
-            return self._member.api.get_users(channel=self._channel, seconds=API_REQUEST_SECONDS_MAX)
-        except AdminApiError as error:
-            if error.status != _HTTP_FORBIDDEN:
-                raise
-            raise self._missing_admin_role_error(otherwise) from error
-
-    def _missing_admin_role_error(self, otherwise: str) -> PromotionError:
-        return PromotionError(
+        # An API account that may not list all users may be restricted to one replication channel, so request only that
+        # channel's users then.
+        for channel in dict.fromkeys(("", self._channel)):
+            try:
+                return self._member.api.get_users(channel=channel, seconds=API_REQUEST_SECONDS_MAX)
+            except AdminApiError as error:
+                if error.status != HTTPStatus.FORBIDDEN:
+                    raise
+        raise PromotionError(
             f"{self._request.candidate_address} must be attached to the relay, and creating a user for that needs the "
             "role admin",
             hint=otherwise,
@@ -230,7 +217,7 @@ class PromotionRelayClient:
         try:
             self._member.api.post_users(body, channel=self._channel)
         except AdminApiError as error:
-            if error.status != HTTP_STATUS_CONFLICT:
+            if error.status != HTTPStatus.CONFLICT:
                 raise
             self._member.api.put_users({"name": name, "password": password}, channel=self._channel)
         return name, password
@@ -251,7 +238,7 @@ class PromotionRelayClient:
         try:
             self._member.api.delete_users({"name": name}, channel=self._channel)
         except AdminApiError as error:
-            if error.status != _HTTP_NOT_FOUND:
+            if error.status != HTTPStatus.NOT_FOUND:
                 raise
             return ""
         return name

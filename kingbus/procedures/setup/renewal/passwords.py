@@ -12,13 +12,12 @@ from kingbus.procedures.shared.setup_site import name_interim
 from kingbus.procedures.shared.unlogged import drop_users, read_hosts, run_unlogged, spell_accounts
 from kingbus.security.secrets import Secret
 from kingbus.servers.dialect import ReplicationSqlDialect, quoted
-from kingbus.servers.errors import ServerRefusedError
+from kingbus.servers.errors import ER_NO_SUCH_THREAD, ServerRefusedError
 from kingbus.servers.server import AdminServerConnection, OperatorAccount
 
 _SECOND_PASSWORDS_SINCE: Final = (8, 0, 14)
 _MARIADB_SECOND_PASSWORDS_SINCE: Final = (10, 4, 3)
 _NATIVE_PLUGIN: Final = "mysql_native_password"
-_ER_NO_SUCH_THREAD: Final = 1094
 
 
 def generate_interim(account: Account) -> Account:
@@ -127,7 +126,7 @@ def end_sessions(server: AdminServerConnection, user: str, *, keeps_only_dump: b
         try:
             server.ask(f"KILL {session}")
         except ServerRefusedError as error:
-            if error.code != _ER_NO_SUCH_THREAD:
+            if error.code != ER_NO_SUCH_THREAD:
                 raise
 
 

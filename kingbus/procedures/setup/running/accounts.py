@@ -19,12 +19,11 @@ from kingbus.procedures.shared.relay_accounts import read_grants_by_user_name
 from kingbus.procedures.shared.setup_site import name_interim
 from kingbus.procedures.shared.unlogged import drop_users, read_definition, read_hosts, run_unlogged, spell_accounts
 from kingbus.servers.dialect import ReplicationSqlDialect, quoted
-from kingbus.servers.errors import ServerRefusedError
+from kingbus.servers.errors import ER_ACCESS_DENIED, ServerRefusedError
 from kingbus.servers.privileges import BINLOG_STATUS_PRIVILEGES, SEE_REPLICATION, PrivilegeRequirements
 from kingbus.servers.reserved_connection import reserved_connection_privilege
 from kingbus.servers.server import AdminServerConnection, OperatorAccount
 
-_ER_ACCESS_DENIED: Final = 1045
 REUSED_PASSWORD_CODES: Final = frozenset({1396, 1819, 3638})
 _GUARD_NEEDS: Final = (
     rights.REQUIRED_PROMOTION_PRIVILEGES
@@ -132,7 +131,7 @@ def examine(
         with closing(login.create_server_connection(server.address)) as session:
             grants = session.read_current_user_grants()
     except ServerRefusedError as error:
-        if error.code != _ER_ACCESS_DENIED:
+        if error.code != ER_ACCESS_DENIED:
             raise
         return AccountState.FOREIGN
     is_complete = all(map(grants.has_privilege, privileges))

@@ -24,13 +24,12 @@ from kingbus.procedures.shared.login_survey import find_server_id, list_readers
 from kingbus.procedures.shared.relay import get_source_address, is_commit_safety_unrecorded, relay_state
 from kingbus.procedures.shared.relay_users import find_generated_users
 from kingbus.procedures.shared.upstreams import executed_at
-from kingbus.servers.errors import ServerConnectionLostError, ServerRefusedError
+from kingbus.servers.errors import ER_ACCESS_DENIED, ServerConnectionLostError, ServerRefusedError
 from kingbus.servers.facts import DatabaseServerFacts
 from kingbus.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.state.instances import DatabaseInstance
 from kingbus.state.promotion import OPEN
 
-_ER_ACCESS_DENIED: Final = 1045
 _PROGRAMS_SQL: Final = (
     (
         "SELECT CONCAT(routine_schema, '.', routine_name) AS name FROM information_schema.routines "
@@ -138,7 +137,7 @@ def read_site(
             if address in site.changes.retired_servers:
                 silent[address] = str(error)  # Another machine may have its name by now.
                 continue
-            if error.code != _ER_ACCESS_DENIED:
+            if error.code != ER_ACCESS_DENIED:
                 raise
             hint = "check --as and its password, which must work at every server"
             raise SetupError(str(error), hint=hint) from error
