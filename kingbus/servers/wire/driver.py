@@ -205,7 +205,7 @@ class CompressedConnection(PasswordWithholdingConnection):
         assert isinstance(parts._sock, socket.socket)  # noqa: SLF001
         compressed = CompressedSocket(parts._sock, codec(self._algorithm))  # noqa: SLF001
         parts._rfile.close()  # noqa: SLF001
-        parts._sock, parts._rfile = compressed, _CompressedSocketFile(compressed)  # noqa: SLF001
+        parts._sock = parts._rfile = compressed  # noqa: SLF001
 
     def write_packet(self, payload: bytes) -> None:
         """Write a packet, appending the compression level to the handshake response if zstd is used."""
@@ -253,21 +253,6 @@ class ClientProxyConnection(PasswordWithholdingConnection):
         """Do nothing. PyMySQL calls this method after the login to send SET NAMES, which would override the collation
         that the relay's client chose.
         """
-
-
-class _CompressedSocketFile:
-    """A file-like object that replaces PyMySQL's `_rfile`, so that PyMySQL reads decompressed data from a
-    `CompressedSocket`.
-    """
-
-    def __init__(self, compressed: CompressedSocket) -> None:
-        self._compressed = compressed
-
-    def read(self, count: int) -> bytes:
-        return self._compressed.read(count)
-
-    def close(self) -> None:
-        """Do nothing, because the socket is closed separately."""
 
 
 def list_sessions(connection: DriverConnection) -> list[dict[str, Any]]:

@@ -10,7 +10,6 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final, Self
 
-from kingbus.durable_files import replace_file_atomically
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import Address, is_wildcard
 from kingbus.procedures.setup.folder.changes import Changes
@@ -157,10 +156,6 @@ class Site:
         shares_host = sum(each.host == server.host for each in self.servers) > 1
         stem = f"{server.host}-{server.port}" if shares_host else server.host
         return f"{stem}.after.cnf" if after else f"{stem}.cnf"
-
-    def save(self, folder: Path) -> None:
-        """Write the description into an existing folder. Raises OSError."""
-        replace_file_atomically(folder / SITE_FILE, self.to_json().encode(), mode=0o600)
 
     def to_json(self) -> str:
         data: dict[str, Any] = {

@@ -11,7 +11,7 @@ from kingbus.procedures.setup.apply.relay_plan import make_relay_plan
 from kingbus.procedures.setup.apply.snapshot_account import list_grants
 from kingbus.procedures.setup.folder import templates
 from kingbus.procedures.setup.folder.changes import Changes
-from kingbus.procedures.setup.folder.site import GUARDED, RELAY_ONLY, Account, Node, SetupError, Site
+from kingbus.procedures.setup.folder.site import GUARDED, RELAY_ONLY, SITE_FILE, Account, Node, SetupError, Site
 from kingbus.procedures.setup.prepare.survey import Server
 from kingbus.procedures.setup.running import logged_accounts
 from kingbus.procedures.setup.running.accounts import AccountState
@@ -125,7 +125,7 @@ def test_mariadb_is_sent_only_a_hash():
 
 def test_the_folder_keeps_the_kind_of_site(tmp_path):
     site = replace(WITH_TOKENS, nodes=(Node(name="n1", host="n1"),))
-    site.save(tmp_path)
+    (tmp_path / SITE_FILE).write_text(site.to_json())
     assert Site.load(tmp_path) == site
 
 

@@ -40,7 +40,7 @@ def read(data):
 
 
 def test_site_is_loaded_as_it_was_saved_unless_it_is_damaged(tmp_path):
-    SITE.save(tmp_path)
+    (tmp_path / SITE_FILE).write_text(SITE.to_json())
     assert Site.load(tmp_path) == SITE
     assert SITE.admin.name != SITE.guard_admin.name
     for text in ("", "[]", '{"format": 1}'):
