@@ -7,6 +7,8 @@ An object's key is its relative path, so the binlog files appear under their own
 import errno
 import os
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
 
@@ -56,13 +58,10 @@ class DirectoryStore:
 
     def get(self, key: str, start: int, size_max: int) -> bytes:
         path = self._path_for_key(key)
-        try:
-            with path.open("rb") as opened:
-                opened.seek(start)
-                data = opened.read(size_max)
-                expected = min(size_max, max(0, os.fstat(opened.fileno()).st_size - start))
-        except OSError as error:
-            raise _store_error(path, error) from error
+        with _translate_os_errors(path), path.open("rb") as opened:
+            opened.seek(start)
+            data = opened.read(size_max)
+            expected = min(size_max, max(0, os.fstat(opened.fileno()).st_size - start))
         if len(data) < expected:
             raise ArchiveStorageError(f"{path}: reading ended after {len(data)} of {expected} bytes")
         return data
@@ -74,19 +73,17 @@ class DirectoryStore:
 
     def start_upload(self, key: str) -> DirectoryUpload:
         path = self._path_for_key(key)
-        try:
+        with _translate_os_errors(path):
             self._require_mounted()
             # Make the folder group-writable, because nodes that share the archive directory may run as different OS
             # users.
             make_directory_durably(path.parent, mode=0o770)
             self._is_written |= key.startswith(_DATA_FOLDERS)
             return DirectoryUpload(path, path.with_name(path.name + self._suffix))
-        except OSError as error:
-            raise _store_error(path, error) from error
 
     def names(self, prefix: str, after: str = "") -> list[str]:
         folder = self._path_for_key(prefix)
-        try:
+        with _translate_os_errors(folder):
             self._require_mounted()
             # NFS remembers for a minute that a folder was absent, unless its parent is listed.
             if not (folder_exists(folder) or (folder in self._path.iterdir() and folder_exists(folder))):
@@ -94,27 +91,21 @@ class DirectoryStore:
             self._seen.add(prefix)
             found = (prefix + each.name for each in folder.iterdir() if each.suffix != _PARTIAL_FILE_SUFFIX)
             return sorted(key for key in found if key > after)
-        except OSError as error:
-            raise _store_error(folder, error) from error
 
     def delete(self, key: str) -> None:
-        try:
+        with _translate_os_errors(self._path_for_key(key)):
             self._path_for_key(key).unlink(missing_ok=True)
-        except OSError as error:
-            raise _store_error(self._path_for_key(key), error) from error
 
     def abort_stale_uploads(self, prefix: str, older_than_seconds: float) -> int:
         folder, oldest = self._path_for_key(prefix), time.time() - older_than_seconds
         dropped = 0
-        try:
+        with _translate_os_errors(folder):
             if not folder_exists(folder):
                 return 0
             for each in folder.iterdir():
                 if each.suffix == _PARTIAL_FILE_SUFFIX and each.stat().st_mtime < oldest:
                     each.unlink()
                     dropped += 1
-        except OSError as error:
-            raise _store_error(folder, error) from error
         return dropped
 
     def _require_mounted(self) -> None:
@@ -155,7 +146,7 @@ class DirectoryUpload:
 
     def put(self, data: bytes) -> bool:
         end = self._at + len(data)
-        try:
+        with _translate_os_errors(self._partial):
             mode = "r+b" if self._present else "w+b"
             with open(self._partial, mode, opener=open_with_mode_0640) as opened:
                 is_there = self._partial_file_already_contains(opened, data)
@@ -168,8 +159,6 @@ class DirectoryUpload:
                     opened.write(data)
                     opened.flush()
                     os.fsync(opened.fileno())
-        except OSError as error:
-            raise _store_error(self._partial, error) from error
         self._at = end
         self._present = max(self._present, end) if is_there else end
         return not is_there
@@ -205,6 +194,14 @@ class DirectoryUpload:
             self._partial.rename(self._path)
         else:
             self._partial.unlink()
+
+
+@contextmanager
+def _translate_os_errors(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise _store_error(path, error) from error
 
 
 def _store_error(path: Path, error: OSError) -> ArchiveStorageError:

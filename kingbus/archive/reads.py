@@ -12,7 +12,8 @@ from typing import Any, Final
 import trio
 
 from kingbus.archive.archived_file import BINLOG_FILES_OBJECT_KEY_PREFIX
-from kingbus.archive.store import Store, Upload
+from kingbus.archive.hangs import HangWatch, WatchedStore
+from kingbus.archive.store import Store
 from kingbus.errors import KingbusError
 from kingbus.log import get_logger
 from kingbus.retention.protocols import MemberRpcClient
@@ -30,13 +31,13 @@ answered for this long, or that is not running, is assumed to read none.
 _log = get_logger("archive")
 
 
-class ReadTrackingStore:
+class ReadTrackingStore(WatchedStore):
     """Wraps the archive's object store and remembers which binlog files were read recently, so that those files are not
     deleted while in use.
     """
 
-    def __init__(self, store: Store, clock: Callable[[], float] = time.monotonic) -> None:
-        self._store = store
+    def __init__(self, store: Store, watch: HangWatch, clock: Callable[[], float] = time.monotonic) -> None:
+        super().__init__(store, watch)
         self._clock = clock
         self._read_at: dict[str, float] = {}
 
@@ -49,29 +50,7 @@ class ReadTrackingStore:
     def get(self, key: str, start: int, size_max: int) -> bytes:
         if key.startswith(BINLOG_FILES_OBJECT_KEY_PREFIX):
             self._read_at[key] = self._clock()
-        return self._store.get(key, start, size_max)
-
-    @property
-    def display_location(self) -> str:
-        return self._store.display_location
-
-    def size(self, key: str) -> int | None:
-        return self._store.size(key)
-
-    def put(self, key: str, data: bytes) -> None:
-        self._store.put(key, data)
-
-    def start_upload(self, key: str) -> Upload:
-        return self._store.start_upload(key)
-
-    def names(self, prefix: str, after: str = "") -> list[str]:
-        return self._store.names(prefix, after)
-
-    def delete(self, key: str) -> None:
-        self._store.delete(key)
-
-    def abort_stale_uploads(self, prefix: str, older_than_seconds: float) -> int:
-        return self._store.abort_stale_uploads(prefix, older_than_seconds)
+        return super().get(key, start, size_max)
 
 
 class ArchiveReaderTracker:

@@ -89,11 +89,14 @@ def find_gap_before_local_log(files: Sequence[ArchivedFile], held: Sequence[File
         yield _build_gap_fault(files[-1], held[0], GtidSet.decode(held[0].previous_gtids))
 
 
+def abbreviate_gtids(gtids: GtidSet) -> str:
+    text = str(gtids)
+    return text if len(text) <= SHOWN_GTID_CHARACTERS_MAX else f"{text[:SHOWN_GTID_CHARACTERS_MAX]}..."
+
+
 def _build_gap_fault(file: ArchivedFile, following: FileRow, before: GtidSet) -> ArchiveFault:
     missing = following.ordinal - file.row.ordinal - 1
-    gtids = str(before.subtract(file.after))
-    if len(gtids) > SHOWN_GTID_CHARACTERS_MAX:
-        gtids = f"{gtids[:SHOWN_GTID_CHARACTERS_MAX]}..."
+    gtids = abbreviate_gtids(before.subtract(file.after))
     count = f"{missing} files are" if missing > 1 else "a file is"
     with_gtids = f", with the transactions {gtids}" if gtids else ""
     return ArchiveFault(file=following.served_name, problem=f"{count} missing before it{with_gtids}")

@@ -9,7 +9,6 @@ This module implements both sides. It must not depend on how the join request re
 
 import json
 import random
-import ssl
 from collections.abc import Callable
 from contextlib import suppress
 from hashlib import sha256
@@ -55,21 +54,13 @@ async def answer_reachability_checks(
 
 
 async def dial_back(
-    url: str,
-    *,
-    name: str,
-    token: str,
-    timeout_seconds: float = PEER_QUERY_SECONDS_MAX,
-    ssl_context: ssl.SSLContext | None = None,
-    dial: Dial = dial,
+    url: str, *, name: str, token: str, timeout_seconds: float = PEER_QUERY_SECONDS_MAX, dial: Dial = dial
 ) -> None:
     """Connect to the peer URL of a node that wants to join, and raise JoiningNodeUnreachableError unless that node
     answers with the expected name and token.
     """
     try:
-        reply = await call_url(
-            url, HEALTH_RPC_METHOD, timeout_seconds=timeout_seconds, ssl_context=ssl_context, dial=dial
-        )
+        reply = await call_url(url, HEALTH_RPC_METHOD, timeout_seconds=timeout_seconds, dial=dial)
     except TransportError as error:
         raise JoiningNodeUnreachableError(
             f"the joining node {name} cannot be reached from here at its peer URL {url}: {error}"

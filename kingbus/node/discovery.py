@@ -8,7 +8,6 @@ are JSON, with hexadecimal ids. This module must not depend on sockets.
 """
 
 import json
-import ssl
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
@@ -17,7 +16,6 @@ from typing import Any
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
 from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb import peer_pb2
 from kingbus.texts import describe_json_error
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import Dial, dial
@@ -274,29 +272,14 @@ def _members_for_anonymous_caller(name: str, cluster: Cluster, seen: Collection[
     return replace(cluster, members=() if member is None else (member,), removed_names=frozenset())
 
 
-async def fetch_cluster_info(
-    url: str,
-    *,
-    name: str = "",
-    hello: peer_pb2.Hello | None = None,
-    timeout_seconds: float = PEER_QUERY_SECONDS_MAX,
-    ssl_context: ssl.SSLContext | None = None,
-    dial: Dial = dial,
-) -> ClusterInfoReply:
+async def fetch_cluster_info(url: str, *, name: str = "", dial: Dial = dial) -> ClusterInfoReply:
     """Fetch the cluster's member list and leader from the member at the peer URL `url`. Raises TransportError on
     failure.
 
-    `name` is the calling node's name. A caller that is already a member identifies itself with the handshake message
-    `hello`.
+    `name` is the calling node's name.
     """
     reply = await call_url(
-        url,
-        CLUSTER_INFO_RPC_METHOD,
-        name.encode(),
-        timeout_seconds=timeout_seconds,
-        hello=hello,
-        ssl_context=ssl_context,
-        dial=dial,
+        url, CLUSTER_INFO_RPC_METHOD, name.encode(), timeout_seconds=PEER_QUERY_SECONDS_MAX, dial=dial
     )
     if reply.status != 200:
         raise PeerUnreachableError(f"{url}: {reply.message or f'status {reply.status}'}")

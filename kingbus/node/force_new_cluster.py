@@ -82,7 +82,7 @@ def examine(identity: NodeIdentity, database: StateStore, log: RaftLogStore) -> 
                 f"directory belongs to cluster {identity.cluster_id:x}"
             )
         begin = max(begin, applied + 1)
-    for entry in _read_entries_from(log, begin):
+    for entry in read_entries_from(log, begin):
         if entry.type is not EntryType.NORMAL:
             _, cluster, _ = apply_conf_change_entry(entry, cluster)
     hard_state, _ = log.initial_state()
@@ -98,7 +98,7 @@ def examine(identity: NodeIdentity, database: StateStore, log: RaftLogStore) -> 
     )
 
 
-def _read_entries_from(log: RaftLogStore, begin: int) -> Iterator[Entry]:
+def read_entries_from(log: RaftLogStore, begin: int) -> Iterator[Entry]:
     last = log.last_index()
     while begin <= last:
         found = log.read(begin, last + 1, LOG_READ_BATCH_BYTES)

@@ -775,9 +775,7 @@ class RaftDriver:
         """
         return None if self._fast_path is None else self._fast_path.propose(data, settled)
 
-    def propose_without_waiting(
-        self, data: bytes, checksum: int | None = None, *, settled: ProposalCallback | None = None
-    ) -> Proposal:
+    def propose_without_waiting(self, data: bytes, *, settled: ProposalCallback | None = None) -> Proposal:
         """Append `data` to the Raft log as a new entry, and return a `Proposal` on which to await its commit.
 
         Raises NotLeaderError or EntryTooLargeError. Raises ProposalDroppedError if too much data is uncommitted, or if
@@ -788,10 +786,9 @@ class RaftDriver:
                 f"a Raft entry of {len(data)} bytes is too large; at most {ENTRY_BYTES_MAX} bytes are possible"
             )
         self.check_leader()
-        if checksum is None:
-            # Compute the Raft entry's CRC32 once here, so that the log write and the messages to all followers can
-            # reuse it.
-            checksum = crc32(data)
+        # Compute the Raft entry's CRC32 once here, so that the log write and the messages to all followers can
+        # reuse it.
+        checksum = crc32(data)
         try:
             index = self._raw.propose(data, checksum)
         except ProposalDroppedError:
@@ -801,9 +798,7 @@ class RaftDriver:
         self._wake()
         return self._proposals.add(index=index, term=self._raw.term, settled=settled)
 
-    async def propose(
-        self, data: bytes, *, checksum: int | None = None, settled: ProposalCallback | None = None
-    ) -> Proposal:
+    async def propose(self, data: bytes, *, settled: ProposalCallback | None = None) -> Proposal:
         """Append `data` to the Raft log as a new entry, and return a `Proposal` on which to await its commit. Unlike
         `propose_without_waiting`, wait while too much data is uncommitted or leadership is being transferred.
         """
@@ -814,7 +809,7 @@ class RaftDriver:
         while True:
             self.check_leader()
             if self._fits_uncommitted_limit(len(data)) and not self._raw.lead_transferee:
-                return self.propose_without_waiting(data, checksum, settled=settled)
+                return self.propose_without_waiting(data, settled=settled)
             await self._round_done.wait_for_notification()
 
     def _fits_uncommitted_limit(self, size: int) -> bool:

@@ -26,15 +26,11 @@ class CombinedWrite:
     entries: list[Entry] = field(default_factory=list)
     hard_state: HardState | None = None
     snapshot: Snapshot | None = None
-    must_sync: bool = False
     responses: list[Message] = field(default_factory=list)
-
-    @property
-    def needs_disk_write(self) -> bool:
-        """Whether these combined Raft storage requests need a disk write, because they have entries, a snapshot, or a
-        new term or vote. A new commit index alone needs no write.
-        """
-        return self.must_sync
+    needs_disk_write: bool = False
+    """Whether these combined Raft storage requests need a disk write, because they have entries, a snapshot, or a
+    new term or vote. A new commit index alone needs no write.
+    """
 
 
 def combine_queued_writes(queue: deque[Message], saved: HardState) -> CombinedWrite:
@@ -62,7 +58,7 @@ def combine_queued_writes(queue: deque[Message], saved: HardState) -> CombinedWr
             _append_replacing_conflicts(gathered.entries, message.entries)
             size += sum(len(entry.data) for entry in message.entries)
         gathered.responses += message.responses
-    gathered.must_sync = bool(
+    gathered.needs_disk_write = bool(
         gathered.entries or gathered.snapshot is not None or state.term != saved.term or state.vote != saved.vote
     )
     return gathered

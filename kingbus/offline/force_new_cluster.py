@@ -7,7 +7,7 @@ are made by `node.force_new_cluster`. This module must not depend on how the ope
 
 import os
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -16,7 +16,7 @@ from typing import Any
 from kingbus.errors import KingbusError
 from kingbus.existence import path_exists
 from kingbus.node.bootstrap import emptied_directory_error, has_member_removed_marker, require_directory_of_member
-from kingbus.node.force_new_cluster import LOG_READ_BATCH_BYTES, SurvivingMember, convert_to_new_cluster, examine
+from kingbus.node.force_new_cluster import SurvivingMember, convert_to_new_cluster, examine, read_entries_from
 from kingbus.relay.check import apply_raft_entry_to_state
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.state.relay_state import RelayState
@@ -70,17 +70,13 @@ def lock_and_inspect_member(data_dir: Path, *, key_file: Path | None = None) -> 
         require_directory_of_member(identity.name, identity, is_removed=has_member_removed_marker(directory))
         if path_exists(data_dir / LOST_LOG_MARKER_FILE):
             raise emptied_directory_error(identity.name)
-        database = StateStore.open(directory.rocksdb_path)
-        try:
+        with closing(StateStore.open(directory.rocksdb_path)) as database:
             if database.installing() is not None:
                 _finish_snapshot_install(directory, identity, database, keys)
-            log = RaftLogStore.open_for_reading(directory.log_path, keys=keys)
-            try:
+            with closing(RaftLogStore.open_for_reading(directory.log_path, keys=keys)) as log:
                 survivor = examine(identity, database, log)
                 summary = _summarize_member_data(survivor, directory, database, log, keys, key_file)
                 form = log.form()
-            finally:
-                log.close()
             if survivor.is_only_member and not survivor.has_interrupted_attempt:
                 raise CannotForceClusterError(
                     f"{identity.name} is already the only member of its cluster: start it "
@@ -91,8 +87,6 @@ def lock_and_inspect_member(data_dir: Path, *, key_file: Path | None = None) -> 
                 summary_for_operator=summary,
                 create_new_cluster=partial(_force_new_cluster, directory, database, survivor, keys, form),
             )
-        finally:
-            database.close()
 
 
 def _open_raft_log_for_writing(
@@ -122,11 +116,8 @@ def _open_raft_log_for_writing(
 def _finish_snapshot_install(
     directory: DataDirectory, identity: NodeIdentity, database: StateStore, keys: LogEncryptionKeyring
 ) -> None:
-    log = _open_raft_log_for_writing(directory, identity, keys)
-    try:
+    with closing(_open_raft_log_for_writing(directory, identity, keys)) as log:
         resume_snapshot_install(directory, database, log)
-    finally:
-        log.close()
 
 
 def _summarize_member_data(
@@ -166,10 +157,8 @@ def _replay_unapplied_log_entries(state: RelayState, log: RaftLogStore) -> None:
     """Apply the rest of the Raft log to the in-memory `state`, to show the operator which GTIDs the recovered cluster
     will have. `--force-new-cluster` commits all of these entries.
     """
-    last = log.last_index()
-    while state.index < last:
-        for entry in log.read(state.index + 1, last + 1, LOG_READ_BATCH_BYTES):
-            apply_raft_entry_to_state(state, entry)
+    for entry in read_entries_from(log, state.index + 1):
+        apply_raft_entry_to_state(state, entry)
 
 
 def _force_new_cluster(
@@ -179,13 +168,10 @@ def _force_new_cluster(
     keys: LogEncryptionKeyring,
     form: LogEncodingSettings,
 ) -> int:
-    log = _open_raft_log_for_writing(directory, survivor.identity, keys, form)
-    try:
+    with closing(_open_raft_log_for_writing(directory, survivor.identity, keys, form)) as log:
         convert_to_new_cluster(
             survivor, directory, database, log, cluster_id=_generate_random_cluster_id(survivor.identity)
         )
-    finally:
-        log.close()
     identity = directory.identity
     assert identity is not None
     return identity.cluster_id

@@ -7,6 +7,7 @@ inconsistent database is renamed if the next start can rebuild it.
 
 import base64
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
@@ -88,8 +89,7 @@ def _repair_database(directory: DataDirectory, keys: LogEncryptionKeyring, *, co
     path = directory.rocksdb_path
     if not path_exists(path):
         return
-    log = RaftLogStore.open_for_reading(directory.log_path, keys=keys)
-    try:
+    with closing(RaftLogStore.open_for_reading(directory.log_path, keys=keys)) as log:
         problem = _find_database_damage(path, log, compares=compares)
         if problem is None:
             return
@@ -99,8 +99,6 @@ def _repair_database(directory: DataDirectory, keys: LogEncryptionKeyring, *, co
                 f"{log.first_index()}, cannot rebuild it: {problem}",
                 hint=REPLACE_MEMBER_ADVICE,
             )
-    finally:
-        log.close()
     aside = directory.move_damaged_database_aside()
     yield (
         f"{path}: renamed to {aside.name}; the next start rebuilds it from the log, because this "
@@ -110,15 +108,12 @@ def _repair_database(directory: DataDirectory, keys: LogEncryptionKeyring, *, co
 
 def _find_database_damage(path: Path, log: RaftLogStore, *, compares: bool) -> StorageError | None:
     try:
-        database = StateStore.open_for_reading(path)
-        try:
+        with closing(StateStore.open_for_reading(path)) as database:
             database.verify_all_checksums()
             # Compare the index database with the Raft log only if no other damage was found, because that comparison
             # replays the whole log and is slow.
             for _ in verify_state_against_raft_log(database, log) if compares else ():
                 pass
-        finally:
-            database.close()
     except StorageError as error:
         return error
     return None

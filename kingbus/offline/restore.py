@@ -11,6 +11,7 @@ restore, and repeating the command starts over.
 import os
 import shutil
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
@@ -118,22 +119,17 @@ def _write_restored_directory(
     cluster, identity = _create_single_member_cluster(config, plan.snapshot_raft_index)
     key_file = config.cluster_key_file
     secret = ClusterKeyring.load(key_file) if key_file is not None else None
+    disk_bytes = compute_rocksdb_disk_budget(config.reserve_data_size)
     with DataDirectory.open_for_restore(config.data_dir) as directory:
-        database = StateStore.open(
-            directory.rocksdb_path, disk_bytes=compute_rocksdb_disk_budget(config.reserve_data_size)
-        )
-        try:
-            log = open_raft_log(config, directory, identity, secret)
-            try:
-                restored = RestoredLogWriter(plan, cluster, directory=directory, database=database, log=log)
-                yield from restored.restore_files(
-                    catalogue.store, renewed=partial(reload_file_description, catalogue), report=report
-                )
-                found.newest_binlog_file = restored.newest
-            finally:
-                log.close()
-        finally:
-            database.close()
+        with (
+            closing(StateStore.open(directory.rocksdb_path, disk_bytes=disk_bytes)) as database,
+            closing(open_raft_log(config, directory, identity, secret)) as log,
+        ):
+            restored = RestoredLogWriter(plan, cluster, directory=directory, database=database, log=log)
+            yield from restored.restore_files(
+                catalogue.store, renewed=partial(reload_file_description, catalogue), report=report
+            )
+            found.newest_binlog_file = restored.newest
         record_restore_origin(directory.path, None if takes_over else config.archive)
         directory.finish_restore(identity)
 

@@ -531,18 +531,9 @@ class RelayStateMachine:
             self._postponed.popleft()()
 
     def _write_checkpoint(self, term: int) -> None:
-        checkpoint, others = self._build_checkpoints()
-        self._state_store.write(
-            StateDatabaseWrite(
-                applied=self._applied,
-                term=term,
-                checkpoint=checkpoint,
-                other_channel_writes=[
-                    StateDatabaseWrite(applied=self._applied, channel=number, checkpoint=record)
-                    for number, record in sorted(others.items())
-                ],
-            )
-        )
+        run = PendingDatabaseChanges()
+        run.applied, run.term, run.wants_checkpoint = self._applied, term, True
+        self._write_changes_to_database(run, {})
 
     def _build_checkpoints(self) -> tuple[StateRecord, dict[int, StateRecord]]:
         """Serialize the in-memory state for saving to the database. Return the default replication channel's record,

@@ -30,7 +30,7 @@ from kingbus.storage.at_rest import (
     LogEncryptionKeyring,
 )
 from kingbus.storage.errors import DiskFullError, StorageError
-from kingbus.storage.files import Buffer, FileSystem, is_out_of_disk_space, write_all_buffers
+from kingbus.storage.files import Buffer, FileSystem, is_out_of_disk_space, open_descriptor, write_all_buffers
 from kingbus.storage.record import (
     HARD_STATE_RECORD_BYTES,
     RECORD_BODY_BYTES_MAX,
@@ -740,11 +740,8 @@ class RaftLogAppender:
         """
         path = self._directory / PREALLOCATED_SEGMENT_FILE
         try:
-            fd = self._files.open(path, create=True)
-            try:
+            with open_descriptor(self._files, path, create=True) as fd:
                 self._files.allocate(fd, self._segment_bytes)
-            finally:
-                self._files.close(fd)
         except OSError as error:
             if not is_out_of_disk_space(error):
                 raise

@@ -8,7 +8,7 @@ module must not depend on what fills the disk.
 from pathlib import Path
 
 from kingbus.storage.errors import StorageError
-from kingbus.storage.files import FileSystem, LocalFileSystem, is_out_of_disk_space
+from kingbus.storage.files import FileSystem, LocalFileSystem, is_out_of_disk_space, open_descriptor
 
 BALLAST_BYTES_MAX = 64 << 20
 """The maximum size of the ballast file, which is deleted to give RocksDB space when the disk is full. The size equals
@@ -55,11 +55,8 @@ class DiskBallastFile:
                 files.unlink(self._path)
             if files.free_bytes(self._path.parent) < self._size + self._size // 4:
                 return False
-            fd = files.open(self._path, create=True)
-            try:
+            with open_descriptor(files, self._path, create=True) as fd:
                 files.allocate(fd, self._size)
-            finally:
-                files.close(fd)
         except OSError as error:
             if not is_out_of_disk_space(error):
                 raise StorageError(f"cannot use {self._path}: {error}") from error

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kingbus.storage.errors import CorruptRecordError, WrongNodeIdentityError
-from kingbus.storage.files import FileSystem, LocalFileSystem, write_all_buffers
+from kingbus.storage.files import FileSystem, LocalFileSystem, open_descriptor, write_all_buffers
 from kingbus.storage.record import SyncMarkRecord
 from kingbus.storage.replay import (
     SCAN_READ_BYTES,
@@ -70,11 +70,8 @@ def scan_last_segment(files: FileSystem, directory: Path) -> tuple[Segment, Segm
             "this file was copied from another node and cannot be the newest of the Raft log, so "
             "the segment after it is missing",
         )
-    fd = files.open(segment.path)
-    try:
+    with open_descriptor(files, segment.path) as fd:
         return segment, SegmentScanner(files, fd, segment.header).run()
-    finally:
-        files.close(fd)
 
 
 def find_log_segment_chain(files: FileSystem, directory: Path) -> ScannedLogDirectory | None:
@@ -119,20 +116,14 @@ def find_log_segment_chain(files: FileSystem, directory: Path) -> ScannedLogDire
 
 
 def _check_last_segment_torn_write(files: FileSystem, segment: Segment, replay: SegmentScanner) -> None:
-    fd = files.open(segment.path)
-    try:
+    with open_descriptor(files, segment.path) as fd:
         check_for_torn_write(files, fd, segment, replay)
-    finally:
-        files.close(fd)
 
 
 def _load_segment_header(files: FileSystem, path: Path) -> Segment:
-    fd = files.open(path)
-    try:
+    with open_descriptor(files, path) as fd:
         header = read_segment_header(files, fd, path)
         return Segment(path=path, header=header, file_bytes=files.size(fd))
-    finally:
-        files.close(fd)
 
 
 def check_for_torn_write(

@@ -23,7 +23,7 @@ from kingbus.storage.crash_scan import (
     rewrite_unsynced_tail,
 )
 from kingbus.storage.errors import NotEnoughSpaceError, StorageError
-from kingbus.storage.files import FileSystem, is_out_of_disk_space
+from kingbus.storage.files import FileSystem, is_out_of_disk_space, open_descriptor
 from kingbus.storage.record import LogStart
 from kingbus.storage.segment import (
     PACKING_TEMP_FILE,
@@ -206,11 +206,8 @@ def open_log_read_only(files: FileSystem, directory: Path, keys: LogEncryptionKe
     if found is None:
         raise StorageError(f"{directory} holds no log")
     replay, last = found.last_segment_scan, found.segments[-1]
-    fd = files.open(last.path)
-    try:
+    with open_descriptor(files, last.path) as fd:
         torn_tail = check_for_torn_write(files, fd, last, replay)
-    finally:
-        files.close(fd)
     last.index, last.end = replay.index, replay.end
     return OpenedLogState(
         segments=found.segments,

@@ -74,6 +74,16 @@ def encode_control_record(kind: RecordKind, body: bytes, previous: int) -> tuple
     return header + body, crc
 
 
+def decode_control_record(kind: RecordKind, record: bytes) -> bytes | None:
+    """Return the body of `record`, or None unless it is exactly one intact record of this `kind`."""
+    if len(record) < RECORD_HEADER_BYTES:
+        return None
+    crc, _, body_crc, length, found_kind, *_ = RECORD_HEADER_STRUCT.unpack_from(record)
+    body = record[RECORD_HEADER_BYTES:]
+    is_intact = crc32(record[CRC_BYTES:RECORD_HEADER_BYTES]) == crc and crc32(body) == body_crc
+    return body if is_intact and found_kind == kind and length == len(body) else None
+
+
 HARD_STATE_STRUCT = struct.Struct("<QQQ")
 
 

@@ -29,7 +29,7 @@ from kingbus.storage.crash_scan import (
     scan_last_segment,
 )
 from kingbus.storage.errors import CorruptRecordError, StorageError
-from kingbus.storage.files import FileSystem, LocalFileSystem, write_all_buffers
+from kingbus.storage.files import FileSystem, LocalFileSystem, open_descriptor, write_all_buffers
 from kingbus.storage.layout import LOCK_FILE
 from kingbus.storage.packed_writer import PackedSegmentWriter
 from kingbus.storage.record import (
@@ -150,14 +150,11 @@ def _repair_segment_headers(files: FileSystem, directory: Path) -> Iterator[Repa
 def _repair_closed_segment(
     files: FileSystem, segment: Segment, after: SegmentHeader, source: RepairEntryProvider
 ) -> RepairResult | None:
-    fd = files.open(segment.path, write=True)
-    try:
+    with open_descriptor(files, segment.path, write=True) as fd:
         repair = ClosedSegmentRepairer(files, fd, segment, after, source)
         if not repair.repair_in_place():
             repair.rewrite_and_install_segment(lambda new, _: files.rename(new, segment.path))
         return repair.done
-    finally:
-        files.close(fd)
 
 
 class ClosedSegmentRepairer:
@@ -447,8 +444,7 @@ def _repair_last_segment(files: FileSystem, directory: Path, source: RepairEntry
         if found is None:
             raise StorageError(f"{directory} holds no log")
         segment, replay = found
-        fd = files.open(segment.path, write=True)
-        try:
+        with open_descriptor(files, segment.path, write=True) as fd:
             try:
                 check_for_torn_write(files, fd, segment, replay)
                 return
@@ -460,8 +456,6 @@ def _repair_last_segment(files: FileSystem, directory: Path, source: RepairEntry
                     raise
             what, record, taken = _DamagedRecordRebuilder(files, fd, segment, replay, source).rebuild_in_last_segment()
             _write_durably(files, fd, record, replay.end)
-        finally:
-            files.close(fd)
         yield RepairResult(path=segment.path, what=f"{what} at byte {replay.end}", entries=taken)
 
 
@@ -597,11 +591,8 @@ class _DamagedRecordRebuilder:
         names = [name for name in files.names(directory) if parse_segment_sequence_number(name) is not None]
         headers = []
         for name in names[:2]:
-            fd = files.open(directory / name)
-            try:
+            with open_descriptor(files, directory / name) as fd:
                 headers.append(read_segment_header(files, fd, directory / name))
-            finally:
-                files.close(fd)
         stop = headers[1].first_index - 1 if len(headers) > 1 else self._replay.index.last_index + 1
         return headers[0], stop
 

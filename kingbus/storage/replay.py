@@ -41,6 +41,7 @@ from kingbus.storage.record import (
     LogStart,
     RecordKind,
     SyncMarkRecord,
+    decode_control_record,
 )
 from kingbus.storage.segment import EntryRunLocation, SegmentHeader, SegmentOffsetIndex
 
@@ -355,16 +356,8 @@ def _parse_sync_mark_at(block: bytes, at: int, position: int, header: SegmentHea
 
 
 def _parse_sync_mark(record: bytes) -> SyncMarkRecord | None:
-    if len(record) != SYNC_MARK_RECORD_BYTES:
-        return None
-    crc, _, body_crc, length, kind, *_ = RECORD_HEADER_STRUCT.unpack_from(record)
-    body = record[RECORD_HEADER_BYTES:]
-    if (
-        kind != RecordKind.SYNCED
-        or length != len(body)
-        or crc32(record[CRC_BYTES:RECORD_HEADER_BYTES]) != crc
-        or crc32(body) != body_crc
-    ):
+    body = decode_control_record(RecordKind.SYNCED, record)
+    if body is None or len(record) != SYNC_MARK_RECORD_BYTES:
         return None
     return SyncMarkRecord.unpack(body)
 

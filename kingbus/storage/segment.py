@@ -26,7 +26,12 @@ from pathlib import Path
 from kingbus.crc import crc32
 from kingbus.storage.errors import CorruptRecordError, NewerDataFormatError
 from kingbus.storage.files import FileSystem, ReplacedSegmentHandle
-from kingbus.storage.record import RECORD_HEADER_BYTES, RECORD_HEADER_STRUCT, RecordKind, encode_control_record
+from kingbus.storage.record import (
+    RECORD_HEADER_BYTES,
+    RecordKind,
+    decode_control_record,
+    encode_control_record,
+)
 
 PLAIN_SEGMENT_FORMAT_VERSION = 1
 ENCODED_SEGMENT_FORMAT_VERSION = 2
@@ -528,16 +533,7 @@ def read_segment_footer(files: FileSystem, fd: int) -> tuple[SegmentOffsetIndex,
     if magic != _TRAILER_MAGIC or crc32(offset.to_bytes(8, "little")) != crc:
         return None
     record = files.pread(fd, size - _TRAILER_STRUCT.size - offset, offset)
-    if len(record) < RECORD_HEADER_BYTES:
-        return None
-    record_crc, _, body_crc, length, kind, *_ = RECORD_HEADER_STRUCT.unpack_from(record)
-    body = record[RECORD_HEADER_BYTES:]
-    if (
-        kind != RecordKind.INDEX
-        or length != len(body)
-        or crc32(record[4:RECORD_HEADER_BYTES]) != record_crc
-        or crc32(body) != body_crc
-    ):
+    if (body := decode_control_record(RecordKind.INDEX, record)) is None:
         return None
     try:
         return SegmentOffsetIndex.decode(body), offset

@@ -12,7 +12,7 @@ from pathlib import Path
 from kingbus.storage.at_rest import LogEncryptionKeyring
 from kingbus.storage.crash_scan import check_for_torn_write, find_log_segment_chain
 from kingbus.storage.errors import CorruptRecordError, StorageError
-from kingbus.storage.files import FileSystem, LocalFileSystem
+from kingbus.storage.files import FileSystem, LocalFileSystem, open_descriptor
 from kingbus.storage.layout import LOCK_FILE
 from kingbus.storage.replay import SegmentScanner
 from kingbus.storage.segment import Segment, is_segment_complete, parse_segment_sequence_number, read_segment_footer
@@ -70,8 +70,7 @@ def _verify_segments(files: FileSystem, directory: Path, keys: LogEncryptionKeyr
         for position, segment in enumerate(found.segments):
             path = segment.path
             after = found.segments[position + 1 :]
-            fd = files.open(path)
-            try:
+            with open_descriptor(files, path) as fd:
                 replay = SegmentScanner(files, fd, segment.header, keys=keys)
                 for reached in replay.steps():
                     yield VerifyProgress(
@@ -82,8 +81,6 @@ def _verify_segments(files: FileSystem, directory: Path, keys: LogEncryptionKeyr
                         last_index=replay.index.last_index,
                     )
                 tail_bytes = _verify_end_and_count_torn_bytes(files, fd, segment, replay, after[0] if after else None)
-            finally:
-                files.close(fd)
             done += segment.file_bytes
             entries += replay.entries
             unopened += replay.unopened

@@ -23,7 +23,7 @@ from kingbus.archive.imports.files import (
 )
 from kingbus.archive.imports.scan import ScannedBinlogFile, read_and_verify_binlog_file
 from kingbus.archive.origin import offset_binlog_name
-from kingbus.archive.verify import SHOWN_GTID_CHARACTERS_MAX
+from kingbus.archive.verify import abbreviate_gtids
 from kingbus.binlog.gtid import GtidSet
 from kingbus.binlog.header import FIRST_EVENT_POSITION
 from kingbus.binlog.mariadb_gtid import split_domain_server_key
@@ -253,10 +253,10 @@ def _find_gap_between_files(
     if unknown or len(flavors) > 1:
         return ImportRefusedError(
             f"{both} come from two servers, or the binary log was reset between them"
-            + (f": the second file's list of previous GTIDs lacks {_abbreviate_gtids(unknown)}" if unknown else ""),
+            + (f": the second file's list of previous GTIDs lacks {abbreviate_gtids(unknown)}" if unknown else ""),
             hint=_SEPARATE_SERVERS_HINT,
         )
-    lost = f", with the transactions {_abbreviate_gtids(missing)}" if missing else ""
+    lost = f", with the transactions {abbreviate_gtids(missing)}" if missing else ""
     is_proven = not before.has_anonymous_transactions and bool(after.first_events.previous_gtids)
     is_restart = bool(after.first_events.description.created)
     expected = offset_binlog_name(before.file_metadata.name, 1)
@@ -275,7 +275,7 @@ def _find_gap_between_files(
         )
     if missing:
         return ImportRefusedError(
-            f"there is a gap between {both}: no file has the transactions {_abbreviate_gtids(missing)}",
+            f"there is a gap between {both}: no file has the transactions {abbreviate_gtids(missing)}",
             hint="the files come from two servers, or gtid_purged was set",
         )
     if before.incomplete_tail_bytes and not (is_proven or selection.accepts_truncated_file):
@@ -309,11 +309,6 @@ def _truncated_file_error(scan: ScannedBinlogFile) -> ImportRefusedError:
         f"{scan.file.display_path} is cut off: {why}",
         hint="copy it again, or add --accept-cut-off to import it up to there",
     )
-
-
-def _abbreviate_gtids(gtids: GtidSet) -> str:
-    text = str(gtids)
-    return text if len(text) <= SHOWN_GTID_CHARACTERS_MAX else f"{text[:SHOWN_GTID_CHARACTERS_MAX]}..."
 
 
 def describe_import_caveats(scans: Sequence[ScannedBinlogFile], indexed: Collection[str]) -> Iterator[str]:

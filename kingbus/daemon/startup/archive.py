@@ -140,7 +140,7 @@ class ArchiveComponents:
         self._view = view
         hangs = HangWatch(store.display_location)
         watched = WatchedStore(store, hangs)
-        noted = ReadTrackingStore(watched)
+        noted = ReadTrackingStore(store, hangs)
         self._catalogue = ArchivedFileCatalogue(noted)
         self._serves = archive.serve
         self._keep = RetentionLimits(age_seconds_max=archive.keep, size=archive.keep_size)

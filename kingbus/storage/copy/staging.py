@@ -7,6 +7,7 @@ transferred.
 """
 
 from collections import deque
+from contextlib import closing
 from dataclasses import dataclass
 from itertools import islice, takewhile
 from pathlib import Path
@@ -344,8 +345,7 @@ class Staging:
     def _verify_staged_database(self) -> None:
         state, keep = self._staged.state, set[OfferedDatabaseFile]()
         try:
-            database = StateStore.open_for_reading(state)
-            try:
+            with closing(StateStore.open_for_reading(state)) as database:
                 database.verify_all_checksums()
                 if (applied := database.applied()) != self._offer.applied:
                     raise DamagedDatabaseError(
@@ -353,8 +353,6 @@ class Staging:
                         f"the copied database ends at Raft log entry {applied}, not at the entry "
                         "that the donor node announced",
                     )
-            finally:
-                database.close()
             keep = set(self._offer.index_files)
         except NewerDataFormatError as error:
             raise UnusableDonorError(str(error)) from error

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 import trio
 
+from kingbus.archive.hangs import HangWatch
 from kingbus.archive.reads import (
     READ_FILE_PROTECTION_SECONDS,
     SILENT_MEMBER_TIMEOUT_SECONDS,
@@ -42,7 +43,7 @@ def test_archive_tracks_recent_binlog_reads_but_not_catalogue_reads() -> None:
     """Only files: entries are read by everybody."""
     memory, now = MemoryStore(), [0.0]
     memory.objects = {"files/one": b"one", "catalogue/1": b"1"}
-    store = ReadTrackingStore(memory, clock=lambda: now[0])
+    store = ReadTrackingStore(memory, HangWatch("memory"), clock=lambda: now[0])
     assert store.get("files/one", 1, 1) == b"n"
     store.get("catalogue/1", 0, 1)
     assert store.read() == ["files/one"]
@@ -56,7 +57,10 @@ async def test_archived_binlogs_being_read_are_collected_from_all_members(autoju
 
     def reads(*dumped: str) -> ArchiveReaderTracker:
         return ArchiveReaderTracker(
-            store=ReadTrackingStore(MemoryStore()), dumped=lambda: dumped, transport=members, others=lambda: [2, 3]
+            store=ReadTrackingStore(MemoryStore(), HangWatch("memory")),
+            dumped=lambda: dumped,
+            transport=members,
+            others=lambda: [2, 3],
         )
 
     asking = reads("binlog.000009")
@@ -76,7 +80,7 @@ async def test_archived_binlogs_being_read_are_collected_from_all_members(autoju
 async def test_malformed_list_of_files_in_use_from_a_peer_counts_as_no_reply(autojump_clock: object) -> None:
     members = Members()
     asking = ArchiveReaderTracker(
-        store=ReadTrackingStore(MemoryStore()), dumped=tuple, transport=members, others=lambda: [2]
+        store=ReadTrackingStore(MemoryStore(), HangWatch("memory")), dumped=tuple, transport=members, others=lambda: [2]
     )
     for reply in (Reply(b"{}"), Reply(b"nonsense"), Reply(b"", status=404), Reply(b"[]")):
         members.answer = lambda reply=reply: reply  # type: ignore[misc]
