@@ -38,6 +38,9 @@ def test_the_recovered_server_becomes_the_primary_and_no_server_keeps_the_mistak
     named = {f"db{n}:3306": each for n, each in enumerate(site.servers, 1)} | {"db7:3306": restored}
     run = partial(paste, site, named)
     site.primary.execute("INSERT INTO shop.documents VALUES (1, 'kept')")
+    # A new table that is filled only after the mistake might be a copy, which the recovery would doubt.
+    with site.application(site.primary):
+        site.await_commits()
     run("kingbus instance seed db7:3306 --from db1:3306 --as dba --no-promote")
     run("kingbus instance remove db7:3306")
     restored.stop_replica()
