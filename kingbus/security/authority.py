@@ -193,7 +193,7 @@ class ClusterCertificateAuthority:
         builder = self._new_certificate_builder(
             identity.name(), key.public_key(), now=now, until=now + CERTIFICATE_LIFETIME
         )
-        builder = builder.add_extension(_extended_key_usage(*_SERVER_AND_CLIENT_USAGES), critical=False)
+        builder = builder.add_extension(x509.ExtendedKeyUsage(_SERVER_AND_CLIENT_USAGES), critical=False)
         if hosts:
             builder = builder.add_extension(x509.SubjectAlternativeName(hosts), critical=False)
         made = builder.sign(self.key, hashes.SHA256())
@@ -219,7 +219,7 @@ class ClusterCertificateAuthority:
         builder = self._new_certificate_builder(
             subject, key, now=now, until=min(until, _CA_VALID_UNTIL), prefix=serial_prefix
         )
-        builder = builder.add_extension(_extended_key_usage(ExtendedKeyUsageOID.CLIENT_AUTH), critical=False)
+        builder = builder.add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False)
         made = builder.sign(self.key, hashes.SHA256())
         return made.public_bytes(serialization.Encoding.PEM).decode()
 
@@ -553,10 +553,6 @@ def public_key_fingerprint(key: object) -> str:
         return ""
     der = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     return hashlib.sha256(der).hexdigest()
-
-
-def _extended_key_usage(*purposes: x509.ObjectIdentifier) -> x509.ExtendedKeyUsage:
-    return x509.ExtendedKeyUsage(purposes)
 
 
 def _build_key_usage(*, signs: bool) -> x509.KeyUsage:

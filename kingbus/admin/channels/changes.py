@@ -3,6 +3,7 @@ account to one channel.
 """
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from typing import Final
 
 import trio
@@ -37,6 +38,7 @@ channel.
 _log = get_logger("admin")
 
 
+@dataclass(eq=False, kw_only=True)
 class ChannelOperations:
     """The admin operations that list, add and remove replication channels, each of which relays one source server.
 
@@ -46,33 +48,24 @@ class ChannelOperations:
 
     TAG = "channels"
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        relays: RelayStateMachine,
-        channels: Callable[[], Mapping[str, Channel]],
-        purger: BinlogPurger,
-        users: LeaderUserStore,
-    ) -> None:
-        self._node = node
-        self._relays = relays
-        self._served = channels
-        self._purger = purger
-        self._users = users
-        # Add or remove only one replication channel at a time, so that two concurrent requests cannot, for example,
-        # pick the same channel number.
-        self._lock = trio.Lock()
+    node: RaftDriver
+    relays: RelayStateMachine
+    channels: Callable[[], Mapping[str, Channel]]
+    purger: BinlogPurger
+    users: LeaderUserStore
+    # Add or remove only one replication channel at a time, so that two concurrent requests cannot, for example,
+    # pick the same channel number.
+    _lock: trio.Lock = field(default_factory=trio.Lock, init=False)
 
     def list_channel_names(self) -> list[str]:
         """Return the sorted channel names. The default channel's empty name comes first."""
-        return sorted(self._served())
+        return sorted(self.channels())
 
     @Route("GET", "/channels", role=AdminApiRole.READ, summary="List the replication channels on this node")
     def list_channels(self) -> list[replies.ChannelData]:
         """List the channels on this node, beginning with the default channel."""
-        held = {name: each.relay.state for name, each in self._served().items()}
-        return views.describe_channels(self._relays.state, held)
+        held = {name: each.relay.state for name, each in self.channels().items()}
+        return views.describe_channels(self.relays.state, held)
 
     @LeaderRoute(
         "POST",
@@ -86,7 +79,7 @@ class ChannelOperations:
         """Add a replication channel. Succeed also if it already exists, so that the request can be retried safely."""
         name = request.name
         async with self._lock:
-            state = self._relays.state
+            state = self.relays.state
             if name not in state.channels:
                 number = state.highest_channel_number + 1
                 if len(state.channels) >= REPLICATION_CHANNELS_MAX:
@@ -94,7 +87,7 @@ class ChannelOperations:
                         f"there are already {REPLICATION_CHANNELS_MAX} channels, which is the limit",
                         hint="remove an unused replication channel first: kingbus channel remove NAME",
                     )
-                await self._propose_and_wait(Command(channel=ChannelRecord(number=number, name=name)))
+                await propose(self.node, self.relays.state, Command(channel=ChannelRecord(number=number, name=name)))
                 _log.info("channel added", channel=name, number=number)
             if name not in state.channels:
                 raise UnavailableError(
@@ -114,8 +107,8 @@ class ChannelOperations:
         """Restrict all accounts with this user name to one replication channel, or lift the restriction if no channel
         is named.
         """
-        async with self._lock, self._users.lock:
-            state = self._relays.state
+        async with self._lock, self.users.lock:
+            state = self.relays.state
             stored = [user for user in state.users.values() if user.name == request.user]
             if not stored:
                 raise NotFoundError(
@@ -133,8 +126,8 @@ class ChannelOperations:
             for user in bound:
                 user.channel = state.channels.get(request.name, 0)
             if bound != stored:
-                self._users.validate_tables_and_queries_as(bound)
-                await self._propose_and_wait(Command(user_changes=UserChanges(users=bound)))
+                self.users.validate_tables_and_queries_as(bound)
+                await propose(self.node, self.relays.state, Command(user_changes=UserChanges(users=bound)))
                 _log.info("user bound", user=request.user, channel=request.name)
         return ""
 
@@ -156,19 +149,21 @@ class ChannelOperations:
         """
         name = request.name
         async with self._lock:
-            state = self._relays.state
+            state = self.relays.state
             number = state.channels.get(name)
             if number is None:
                 raise NotFoundError(f"no such channel: {name}", hint="kingbus channel list")
             if not request.force:
                 await self._require_no_connected_replicas(name, number)
-            await self._users.revoke_certificates({e.name for e in state.users.values() if e.channel == number})
-            await self._propose_and_wait(Command(channel_removal=ChannelRecord(number=number, name=name)))
+            await self.users.revoke_certificates({e.name for e in state.users.values() if e.channel == number})
+            await propose(
+                self.node, self.relays.state, Command(channel_removal=ChannelRecord(number=number, name=name))
+            )
             _log.info("channel removed", channel=name, number=number)
         return ""
 
     async def _require_no_connected_replicas(self, name: str, number: int) -> None:
-        attached = await self._purger.replicas.fetch_attached_replicas(
+        attached = await self.purger.replicas.fetch_attached_replicas(
             number
         )  # Listing the replicas of all nodes takes seconds if one node hangs.
         deadline = trio.current_time() + REPLICA_DETACH_WAIT_SECONDS
@@ -182,7 +177,4 @@ class ChannelOperations:
                     f"kingbus channel remove {name} --force",
                 )
             await trio.sleep(REPLICA_DETACH_WAIT_SECONDS / 10)
-            attached = await self._purger.replicas.fetch_attached_replicas(number)
-
-    async def _propose_and_wait(self, command: Command) -> None:
-        await propose(self._node, self._relays.state, command)
+            attached = await self.purger.replicas.fetch_attached_replicas(number)

@@ -127,7 +127,7 @@ class ReplicaPortController:
             opens = before != requested
             try:
                 if opens:
-                    self._apply_users_of_config(config)
+                    self._load_cluster_and_local_users(config.users)
                     await self._bind_address(requested)
                 if config != self.stored:
                     await self._store(config)
@@ -138,7 +138,7 @@ class ReplicaPortController:
                     await self._restore_previous_address(before)
                 self.reload_accounts()
                 raise
-            self._apply_users_of_config(config)
+            self._load_cluster_and_local_users(config.users)
             self._pending = None
 
     @property
@@ -195,7 +195,7 @@ class ReplicaPortController:
                 if self._server.is_running:
                     await self._server.stop()
                 return
-            self._apply_users_of_config(stored)
+            self._load_cluster_and_local_users(stored.users)
             await self._server.start(Address.parse(stored.address))
 
     async def open_port_at_startup(self, address: Address, user: str, password: str) -> None:
@@ -209,7 +209,7 @@ class ReplicaPortController:
         is_first = self.stored is None
         async with self._lock:
             pending = await self._build_listener_config(str(address), user, password)
-            self._apply_users_of_config(pending)
+            self._load_cluster_and_local_users(pending.users)
             await self._server.start(address)
             self._pending = pending
             self._is_provisional = is_first
@@ -221,7 +221,7 @@ class ReplicaPortController:
         async with self._lock:
             pending = copy_protobuf_message(self.stored or ServerConfig())
             pending.started, pending.address = True, str(address)
-            self._apply_users_of_config(pending)
+            self._load_cluster_and_local_users(pending.users)
             await self._server.start(address)
             self._pending = pending
 
@@ -242,7 +242,7 @@ class ReplicaPortController:
             made.ClearField("rights")
             user.MergeFrom(made)
             await self._store(config)
-            self._apply_users_of_config(config)
+            self._load_cluster_and_local_users(config.users)
 
     async def store_startup_config(self) -> None:
         """Write to the Raft log the address and users with which this node opened its port for replicas at startup, and
@@ -358,9 +358,6 @@ class ReplicaPortController:
         present = own if self._lock.locked() else list(self.node_local_users)
         if users is not self._cluster_users() or present != own:
             self._load_cluster_and_local_users(present)
-
-    def _apply_users_of_config(self, config: ServerConfig) -> None:
-        self._load_cluster_and_local_users(config.users)
 
     def _load_cluster_and_local_users(self, own: Sequence[User]) -> None:
         self._applied = self._cluster_users(), list(own)

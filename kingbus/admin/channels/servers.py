@@ -4,6 +4,7 @@ manages the ports themselves.
 
 import contextlib
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final
 
 import trio
@@ -60,18 +61,16 @@ class ListenerConfigStore:
         return ""
 
 
+@dataclass(eq=False, kw_only=True)
 class ReplicaPortOperations:
     """The admin operations that open, close and show the port for replicas on the node that receives the request."""
 
     TAG = "server"
 
-    def __init__(
-        self, *, node: RaftDriver, relays: RelayStateMachine, channel: Callable[[str], Channel], users: UserOperations
-    ) -> None:
-        self._node = node
-        self._relays = relays
-        self._channel = channel
-        self._users = users
+    node: RaftDriver
+    relays: RelayStateMachine
+    channel: Callable[[str], Channel]
+    users: UserOperations
 
     @Route(
         "PUT",
@@ -85,7 +84,7 @@ class ReplicaPortOperations:
         a restart.
         """
         await self._check_listener_user_allowed(request, call.caller)
-        reject_shadowing_restricted_user(self._relays.state.users.values(), request.user)
+        reject_shadowing_restricted_user(self.relays.state.users.values(), request.user)
         listener = (await self._get_channel_after_catch_up(request.channel)).listener
         await listener.start(request.addr, request.user, request.password, admin=request.admin)
         return ""
@@ -100,7 +99,7 @@ class ReplicaPortOperations:
                     "only an administrator can give the admin right to the account that `server start` creates",
                     hint="omit `admin`",
                 )
-            if self._users.has_admin_named(request.user):
+            if self.users.has_admin_named(request.user):
                 # Refuse an existing administrator's name, because the account that `server start` creates would
                 # override that administrator's account on this node.
                 raise ForbiddenError(
@@ -121,7 +120,7 @@ class ReplicaPortOperations:
         """Return whether `server start` would create a node-local account that overrides a cluster-wide account of the
         same name, and does not do so already.
         """
-        accounts = [(each.name, each.host, each.listener_of) for each in self._users.all()]
+        accounts = [(each.name, each.host, each.listener_of) for each in self.users.all()]
         if (request.user, ANY_HOST, []) not in accounts:
             return False
         return (await self.status(request.channel)).user != request.user
@@ -145,8 +144,8 @@ class ReplicaPortOperations:
         """
         if name:
             with contextlib.suppress(KingbusError):
-                await catch_up(self._node)
-        return self._channel(name)
+                await catch_up(self.node)
+        return self.channel(name)
 
     @Route(
         "GET",
@@ -157,9 +156,9 @@ class ReplicaPortOperations:
         has_large_reply=True,
     )
     async def status(self, channel: ChannelName = "") -> replies.ServerStatusData:
-        of = self._channel(channel)
+        of = self.channel(channel)
         shown = views.describe_listener_status(
-            of.relay.state, of.relay.state.servers.get(self._node.status().member_id), running=of.listener.is_running
+            of.relay.state, of.relay.state.servers.get(self.node.status().member_id), running=of.listener.is_running
         )
         replicas = await trio.to_thread.run_sync(views.describe_connected_replicas, of.listener.replicas())
         return shown.model_copy(update={"slaves": replicas})
@@ -175,9 +174,9 @@ class ReplicaPortOperations:
         """Return the binlog file and position of the newest transaction. `kingbus server check` reads that transaction
         from every node to test that replicas are served.
         """
-        log, is_current = self._channel(channel).relay, False
+        log, is_current = self.channel(channel).relay, False
         with contextlib.suppress(UnavailableError):
-            await catch_up(self._node)
+            await catch_up(self.node)
             is_current = True
         with log.guard_long_read():
             found = await find_newest_transaction(log)
@@ -206,7 +205,7 @@ class ReplicaPortOperations:
         """List the nodes that accept replicas, with the settings that a replica needs to fail over between
         these nodes.
         """
-        properties, state = self._channel(channel).properties, self._channel(channel).relay.state
+        properties, state = self.channel(channel).properties, self.channel(channel).relay.state
         return replies.ReplicaSourcesData(
             group_name=properties.group_name,
             flavor=properties.flavor,
@@ -227,6 +226,6 @@ class ReplicaPortOperations:
                 for node in properties.source_nodes()
                 # List no nodes until a new cluster has generated its permanent id, because the group name that replicas
                 # store for connection failover may change until then.
-                if self._relays.state.has_final_server_ids
+                if self.relays.state.has_final_server_ids
             ],
         )

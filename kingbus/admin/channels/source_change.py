@@ -24,8 +24,21 @@ def apply_change_source_sql(stored: SourceConfig | None, change: schema.ChangeSo
     """Merge the options of a CHANGE REPLICATION SOURCE TO statement into the saved source settings, and return the
     complete settings. Raises BadRequestError if they are invalid.
     """
+    before = stored if stored is not None else SourceConfig()
     with _convert_validation_errors():
-        return _apply_sql_source_options(stored, change)
+        source = _validate_source_settings(
+            before,
+            mysql_addrs=_addresses_after_change(before, change),
+            mysql_user=change.user if change.user is not None else before.user,
+            mysql_password=change.password,
+            semi_sync=before.semi_sync,
+            syncer_id=before.server_id,
+            syncer_uuid=before.server_uuid,
+            start_from=before.start_from,
+            flavor=before.flavor,
+        )
+        kept = {"mode": get_requested_mode(before), "compression": before.compression}
+        return source.model_copy(update={**kept, "tls": _tls_settings_after_change(before, change)})
 
 
 def merge_source_change(stored: SourceConfig | None, change: schema.ChangeStoredSource) -> schema.StartSource:
@@ -81,23 +94,6 @@ def _convert_validation_errors() -> Iterator[None]:
         yield
     except ValidationError as error:
         raise build_invalid_request_error(error.errors(include_url=False)) from None
-
-
-def _apply_sql_source_options(stored: SourceConfig | None, change: schema.ChangeSource) -> schema.StartSource:
-    before = stored if stored is not None else SourceConfig()
-    source = _validate_source_settings(
-        before,
-        mysql_addrs=_addresses_after_change(before, change),
-        mysql_user=change.user if change.user is not None else before.user,
-        mysql_password=change.password,
-        semi_sync=before.semi_sync,
-        syncer_id=before.server_id,
-        syncer_uuid=before.server_uuid,
-        start_from=before.start_from,
-        flavor=before.flavor,
-    )
-    kept = {"mode": get_requested_mode(before), "compression": before.compression}
-    return source.model_copy(update={**kept, "tls": _tls_settings_after_change(before, change)})
 
 
 def _addresses_after_change(before: SourceConfig, change: schema.ChangeSource) -> list[str]:

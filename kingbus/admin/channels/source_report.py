@@ -4,6 +4,7 @@ has those transactions. This module implements that request.
 
 import contextlib
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
 import trio
@@ -40,6 +41,7 @@ class Receiver(Protocol):
     async def query_server_info(self, config: SourceConfig, password: str) -> SourceInfo: ...
 
 
+@dataclass(eq=False, kw_only=True)
 class UnreceivedGtidReporter:
     """Runs on the leader, and tells other nodes which transactions the source has that the relay has not received yet.
     It opens at most one extra connection to the source.
@@ -47,39 +49,30 @@ class UnreceivedGtidReporter:
     `password_of` returns the saved password of a source account, and `clock` returns the Unix time.
     """
 
-    def __init__(
-        self,
-        *,
-        state: Callable[[], RelayState],
-        receiver: Receiver,
-        is_receiving: Callable[[], bool],
-        password_of: Callable[[str], Secret | None],
-        clock: Callable[[], float],
-    ) -> None:
-        self._state = state
-        self._receiver = receiver
-        self._is_receiving = is_receiving
-        self._password_of = password_of
-        self._clock = clock
-        self._lock = trio.Lock()
-        self._asked_at = float("-inf")
-        self._info: SourceInfo | None = None
+    state: Callable[[], RelayState]
+    receiver: Receiver
+    is_receiving: Callable[[], bool]
+    password_of: Callable[[str], Secret | None]
+    clock: Callable[[], float]
+    _lock: trio.Lock = field(default_factory=trio.Lock, init=False)
+    _asked_at: float = field(default=float("-inf"), init=False)
+    _info: SourceInfo | None = field(default=None, init=False)
 
     @ForwardedLeaderOperation("GET", SOURCE_GTID_REPORT_PATH)
     async def report(self) -> dict[str, Any]:
         """Query the source for the transactions that the relay has not received yet, and return the result as the
         fields of a `SourceStateReport`.
         """
-        if not has_source(self._state()):
+        if not has_source(self.state()):
             return {"has_source": False}
         info = await self._get_source_info_since(trio.current_time())
-        quiet_at = self._receiver.last_idle_heartbeat_time
+        quiet_at = self.receiver.last_idle_heartbeat_time
         report: dict[str, Any] = {
-            "is_receiving": self._is_receiving(),
-            "quiet_seconds": None if quiet_at is None else self._clock() - quiet_at,
+            "is_receiving": self.is_receiving(),
+            "quiet_seconds": None if quiet_at is None else self.clock() - quiet_at,
         }
-        state = self._state()
-        if (skipped := self._receiver.skipped_binlog_range) and state.files:
+        state = self.state()
+        if (skipped := self.receiver.skipped_binlog_range) and state.files:
             newest = state.files[-1]
             if (newest.epoch, newest.name) == (state.epoch, skipped[0]):
                 report["skipped"] = [newest.ordinal, *skipped[1:]]
@@ -106,15 +99,15 @@ class UnreceivedGtidReporter:
         return None
 
     async def _query_source_info(self) -> SourceInfo | None:
-        state = self._state()
+        state = self.state()
         stored, address = state.source_config, _source_address_and_uuid(state)[0]
-        password = self._password_of(stored.user) if stored is not None else None
+        password = self.password_of(stored.user) if stored is not None else None
         if stored is None or password is None:
             return None
         config = copy_protobuf_message(stored)
         config.addresses[:] = [address or stored.addresses[0]]
         try:
-            return await self._receiver.query_server_info(config, password.reveal())
+            return await self.receiver.query_server_info(config, password.reveal())
         except KingbusError as error:
             _log.debug("the source does not say what it has", reason=str(error))
             return None

@@ -4,8 +4,8 @@ from collections.abc import Callable, Collection
 
 from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import schema
-from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.common.operation import LeaderRoute
+from kingbus.admin.failover.stored_source import require_chosen_source
 from kingbus.pb.command_pb2 import GuardFailure, SourceChoice
 from kingbus.source.choice.records import SourceChoiceStore
 from kingbus.state.guard_failures import Task, drop_failures, end_failure, find_failure, note_guard_hook, record_failure
@@ -75,10 +75,6 @@ class GuardFailureOperations:
         return await self._update(change) if self._records.is_source_chosen else ""
 
     async def _update(self, change: Callable[[SourceChoice], None]) -> str:
-        if not self._records.is_source_chosen:
-            raise UnavailableError(
-                "cannot record a guard's work: the relay has not pulled from a source yet",
-                hint="kingbus source status",
-            )
+        require_chosen_source(self._records, "a guard's work")
         await self._records.update_source_choice(change)
         return ""

@@ -6,6 +6,7 @@ guard should be running, which lets a new leader notice a missing guard.
 
 import math
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from typing import Any, Final, Literal, TypeAlias
 
 import trio
@@ -21,9 +22,9 @@ from kingbus.admin.failover.instances import DatabaseServerOperations
 from kingbus.admin.failover.obstacle_advice import list_obstacle_problems
 from kingbus.admin.failover.outages import LeaderlessPeriodTracker
 from kingbus.admin.failover.promotion_record import event_schedule_to_record
-from kingbus.admin.failover.promotions import check_promotions_supported
 from kingbus.admin.failover.reach import SOURCE_LACKS_TRANSACTIONS_REASON, SourceReachabilityMonitor
 from kingbus.admin.failover.readiness import combine_reports, describe_readiness, explain_silence
+from kingbus.admin.failover.stored_source import require_chosen_source
 from kingbus.pb.command_pb2 import SourceChoice
 from kingbus.problems import Effect, Problem, ProblemCode
 from kingbus.relay.channel_log import ChannelBinlogReader
@@ -70,34 +71,24 @@ certain.
 """
 
 
+@dataclass(eq=False, kw_only=True)
 class GuardOperations:
     """Answers the guards of one channel, and keeps their latest reports in memory."""
 
     TAG = "source"
 
-    def __init__(
-        self,
-        *,
-        relay: ChannelBinlogReader,
-        records: SourceChoiceStore,
-        reach: SourceReachabilityMonitor,
-        instances: DatabaseServerOperations,
-        outages: LeaderlessPeriodTracker,
-        departures: ListenerDepartures,
-        clock: Callable[[], float],
-    ) -> None:
-        self._clock = clock
-        self.departures = departures
-        self._outages = outages
-        self._instances = instances
-        self._relay = relay
-        self._records = records
-        self._reach = reach
-        self._reports: dict[str, tuple[float, schema.GuardReport]] = {}
-        self._answered: set[str] = set()
-        """The guards whose latest report followed closely on another, so that it rests on a recent answer."""
-        self._heard_since = -math.inf
-        """The start of the last leadership during which a guard reported to this node."""
+    relay: ChannelBinlogReader
+    records: SourceChoiceStore
+    reach: SourceReachabilityMonitor
+    instances: DatabaseServerOperations
+    outages: LeaderlessPeriodTracker
+    departures: ListenerDepartures
+    clock: Callable[[], float]
+    _reports: dict[str, tuple[float, schema.GuardReport]] = field(default_factory=dict, init=False)
+    _answered: set[str] = field(default_factory=set, init=False)
+    """The guards whose latest report followed closely on another, so that it rests on a recent answer."""
+    _heard_since: float = field(default=-math.inf, init=False)
+    """The start of the last leadership during which a guard reported to this node."""
 
     @LeaderRoute(
         "POST",
@@ -114,19 +105,19 @@ class GuardOperations:
         self._reports = dict(list(self._recent_guard_reports().items())[:TRACKED_GUARDS_MAX])
         self._answered = {*self._answered, request.name} & self._reports.keys()
         self._reports[request.name] = trio.current_time(), request
-        self._instances.watch.store_guard_observations(request.facts)
-        self._instances.watch.differences.store(request.name, request.facts)
+        self.instances.watch.store_guard_observations(request.facts)
+        self.instances.watch.differences.store(request.name, request.facts)
         if request.facts.get(request.source, {}) is None:
-            self._reach.note_failed_guard_login()
+            self.reach.note_failed_guard_login()
         if request.is_leaving:
             del self._reports[request.name]
         else:
-            self._heard_since = self._outages.leading_since()
+            self._heard_since = self.outages.leading_since()
             if request.source:
                 await self._wait_for_source_change()
-        reach = await self._reach.now(seconds=SOURCE_PROBE_WAIT_SECONDS)
-        choice = self._relay.state.choice or SourceChoice()
-        is_paused = is_maintenance_in_effect(choice, self._clock())
+        reach = await self.reach.now(seconds=SOURCE_PROBE_WAIT_SECONDS)
+        choice = self.relay.state.choice or SourceChoice()
+        is_paused = is_maintenance_in_effect(choice, self.clock())
         last = choice.promotion
         failed_over_at = get_last_failover_time(choice)
         failures: dict[str, list[str]] = {}
@@ -138,29 +129,29 @@ class GuardOperations:
             reached_by=list(reach.members_reaching_source),
             **describe_obstacle(self._why_failover_is_impossible()),
             promotion=views.describe_promotion(last) if last.id else None,
-            seconds_since_failover=max(0, int(self._clock()) - failed_over_at) if failed_over_at else None,
+            seconds_since_failover=max(0, int(self.clock()) - failed_over_at) if failed_over_at else None,
             # During maintenance, list no former sources to turn into replicas.
             awaiting_rejoin=[] if is_paused else list_former_sources_to_rejoin(choice),
             is_guarded=choice.is_guarded,
-            tls_source=get_tls_source(self._relay.state.source, self._relay.state.source_config),
+            tls_source=get_tls_source(self.relay.state.source, self.relay.state.source_config),
             schedule=views.describe_scheduled_events(choice),
             guards=self.list_guards(),
             review_revision=choice.review.revision,
-            instances=self._instances.describe_database_servers(),
-            semi_sync=self._reach.is_semi_sync_configured and self._reach.is_replication_enabled,
+            instances=self.instances.describe_database_servers(),
+            semi_sync=self.reach.is_semi_sync_configured and self.reach.is_replication_enabled,
             lost_commits=reach.lacks if reach.lacks == SOURCE_LACKS_TRANSACTIONS_REASON else "",
-            hung_source=choice.address if self._reach.has_hung_disk() else "",
-            keeps_instances=self._records.is_source_chosen,
+            hung_source=choice.address if self.reach.has_hung_disk() else "",
+            keeps_instances=self.records.is_source_chosen,
             maintenance_until=schema.time_text(choice.maintenance_until) if is_paused else None,
-            primary_evidence=primary_evidence(choice, self._relay.state.last_complete_gtid),
-            seconds_since_outage=self._outages.seconds_since_last_outage(),
-            is_checked_since_outage=self._reach.is_checked_since_outage(),
-            keeps_failures=self._records.is_source_chosen,
+            primary_evidence=primary_evidence(choice, self.relay.state.last_complete_gtid),
+            seconds_since_outage=self.outages.seconds_since_last_outage(),
+            is_checked_since_outage=self.reach.is_checked_since_outage(),
+            keeps_failures=self.records.is_source_chosen,
             failures=failures,
             hook_guards=list(choice.hook_guards),
             leaving_listeners=self.departures.list_leaving(),
             removed_listeners=self.departures.list_removed(),
-            approved=self._instances.watch.approved_guard_addresses(),
+            approved=self.instances.watch.approved_guard_addresses(),
         ).model_dump()
 
     def list_guards(self) -> list[str]:
@@ -170,11 +161,11 @@ class GuardOperations:
         """Long-poll for the guard: wait up to a second until the source stops sending events or the cluster's record of
         the source changes, so that a failure is reported at once. Do not wait while a replica is being promoted.
         """
-        state = self._relay.state
+        state = self.relay.state
         choice = state.choice
         with trio.move_on_after(0 if get_unfinished_promotion(choice) else GUARD_LONG_POLL_SECONDS):
-            while self._reach.is_source_sending() and state.choice is choice:
-                await self._reach.wait_for_change()
+            while self.reach.is_source_sending() and state.choice is choice:
+                await self.reach.wait_for_change()
 
     @LeaderRoute(
         "PUT",
@@ -191,8 +182,8 @@ class GuardOperations:
             if request.schedule is not None and request.source == choice.address:
                 choice.schedule.CopyFrom(event_schedule_to_record(request.schedule))
 
-        check_promotions_supported(self._records)
-        await self._records.update_source_choice(change)
+        require_chosen_source(self.records, "a promotion")
+        await self.records.update_source_choice(change)
         return ""
 
     @LeaderRoute(
@@ -210,19 +201,19 @@ class GuardOperations:
                 raise ConflictError(f"the source is {choice.address}, not {request.source}")
             note_unsafe(choice, request.reason)
 
-        check_promotions_supported(self._records)
-        await self._records.update_source_choice(change)
+        require_chosen_source(self.records, "a promotion")
+        await self.records.update_source_choice(change)
         return ""
 
     def failover_readiness(self) -> tuple[replies.FailoverReadinessData, FailoverObstacle | None]:
         """Report whether automatic failover would replace the source if it died now, and the obstacle if not."""
-        choice = self._relay.state.choice or SourceChoice()
+        choice = self.relay.state.choice or SourceChoice()
         reports = [report for _, report in self._recent_guard_reports().values()]
         silence = self._explain_silence(choice) if choice.is_guarded and not reports else ""
         candidate, obstacle = combine_reports(
-            choice.address, reports, self._reach.contact(), obstacle=self._why_failover_is_impossible(), silence=silence
+            choice.address, reports, self.reach.contact(), obstacle=self._why_failover_is_impossible(), silence=silence
         )
-        if not reports and judge_source_hosting(self._relay.state).is_managed:
+        if not reports and judge_source_hosting(self.relay.state).is_managed:
             obstacle = RELAY_ONLY_OBSTACLE  # Starting a guard would not help.
         names = [each.name for each in reports]
         found = describe_readiness(candidate, obstacle, guards=names, is_guarded=choice.is_guarded, silence=silence)
@@ -236,7 +227,7 @@ class GuardOperations:
         # A guard that has been told of the outage names a candidate only if it has watched the source through it.
         reports = [report for name, (_, report) in self._recent_guard_reports().items() if name in self._answered]
         is_witnessed = any(report.candidate for report in reports)
-        if is_witnessed or self._reach.is_checked_since_outage():
+        if is_witnessed or self.reach.is_checked_since_outage():
             return ""
         return "the relay was down and has not caught up with the source since, so semi-sync may have been off"
 
@@ -249,30 +240,30 @@ class GuardOperations:
 
     def refuse_outdated_switch(self, request: schema.Failover) -> None:
         """Raise SourceRefusedError if a guard may have sent this request before an outage of the relay."""
-        record = (self._relay.state.choice or SourceChoice()).promotion
+        record = (self.relay.state.choice or SourceChoice()).promotion
         if not (record.by_guard and record.id == request.promotion and record.state == PROMOTION_BEGUN):
             return
-        if self._outages.demands_repetition(self._clock() - record.time):
+        if self.outages.demands_repetition(self.clock() - record.time):
             raise SourceRefusedError("the relay was down since this promotion began, so the guard must look again")
 
     def are_awaited(self) -> bool:
         """Return whether guards are believed to run, although none reports to this leader."""
-        choice = self._relay.state.choice or SourceChoice()
+        choice = self.relay.state.choice or SourceChoice()
         return choice.is_guarded and not self._recent_guard_reports() and bool(self._explain_silence(choice))
 
     def _explain_silence(self, choice: SourceChoice) -> str:
-        since, promotion = self._outages.leading_since(), get_unfinished_promotion(choice)
+        since, promotion = self.outages.leading_since(), get_unfinished_promotion(choice)
         return explain_silence(
             unheard_seconds=None if self._heard_since == since else trio.current_time() - since,
-            promoting_seconds=self._clock() - promotion.time if promotion and promotion.by_guard else None,
+            promoting_seconds=self.clock() - promotion.time if promotion and promotion.by_guard else None,
         )
 
     def problems(self, address: str, obstacle: FailoverObstacle | None) -> Iterator[Problem]:
         """Yield what the guards have left undone, and why they would not replace a dead source."""
-        choice = self._relay.state.choice
+        choice = self.relay.state.choice
         if choice is not None and choice.failures:
-            yield from list_failure_problems(choice, self._records.list_recorded_servers(), self._clock())
-        if isolation := self._reach.isolation():
+            yield from list_failure_problems(choice, self.records.list_recorded_servers(), self.clock())
+        if isolation := self.reach.isolation():
             action = f"mend the firewall or the network of {address}; no guard replaces a source that the leader hears"
             yield Problem(
                 code=ProblemCode.SOURCE_UNREACHABLE, subject=address, text=isolation, action=action, effect=Effect.NONE
@@ -284,7 +275,7 @@ class GuardOperations:
         """Yield what the guards find wrong with the start and stop of the servers on their own machines."""
         reports = [report for _, report in sorted(self._recent_guard_reports().values(), key=lambda e: e[1].name)]
         # Any other replica confirms no commits, and may be writable on purpose.
-        for entry in (e for e in self._records.list_recorded_servers() if e.may_promote or e.role != ROLE_REPLICA):
+        for entry in (e for e in self.records.list_recorded_servers() if e.may_promote or e.role != ROLE_REPLICA):
             found = (StartFaults.find_in(each.facts.get(entry.address)) for each in reports)
             yield from {e.code: e for faults in found for e in faults.problems(entry.address)}.values()
 
@@ -292,11 +283,11 @@ class GuardOperations:
         """Map the address of each server that was the source before a failover to its current state: `down`,
         `read-only`, or empty if neither is certain.
         """
-        entries = [each for each in self._records.list_recorded_servers() if each.role == ROLE_FORMER_SOURCE]
+        entries = [each for each in self.records.list_recorded_servers() if each.role == ROLE_FORMER_SOURCE]
         return {each.address: self._former_source_state(each) for each in entries}
 
     def _former_source_state(self, entry: DatabaseInstance) -> FormerSourceState:
-        watch = self._instances.watch
+        watch = self.instances.watch
         reports = [report.facts for _, report in self._recent_guard_reports().values()]
         answers = [each[entry.address] for each in reports if entry.address in each]
         if not any(answers):
@@ -314,7 +305,7 @@ class GuardOperations:
         return {name: each for name, each in self._reports.items() if each[0] > since}
 
     def _why_failover_is_impossible(self) -> FailoverObstacle | None:
-        state = self._relay.state
+        state = self.relay.state
         config, choice = state.source_config, state.choice
         if config is None or not config.addresses:
             text = "no source is stored"
@@ -324,7 +315,7 @@ class GuardOperations:
             text = "the source's replication group chooses its own primary"
         elif choice is None:
             text = "the relay has not replicated from a source yet"
-        elif is_maintenance_in_effect(choice, self._clock()):
+        elif is_maintenance_in_effect(choice, self.clock()):
             return PAUSE_OBSTACLE
         else:
             return explain_no_automatic_failover(choice, config)

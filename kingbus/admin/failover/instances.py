@@ -11,7 +11,7 @@ import trio
 
 from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
-from kingbus.admin.api.errors import ConflictError, NotFoundError, UnavailableError
+from kingbus.admin.api.errors import ConflictError, NotFoundError
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import ForwardedLeaderOperation, LeaderRoute, LostReplyRetryRule
 from kingbus.admin.failover import filtered_replicas
@@ -19,7 +19,7 @@ from kingbus.admin.failover.approvals import CHANGE_APPROVALS_PATH
 from kingbus.admin.failover.instance_watch import DatabaseServerMonitor
 from kingbus.admin.failover.promotion_record import build_promotion_in_progress_error
 from kingbus.admin.failover.source_switch import SourceFailover, copy_with_addresses, next_failover_address
-from kingbus.admin.failover.stored_source import StoredSourceSettings
+from kingbus.admin.failover.stored_source import StoredSourceSettings, require_chosen_source
 from kingbus.admin.failover.suspect_advice import REBUILD_FROM_DUMP
 from kingbus.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
 from kingbus.pb.command_pb2 import Command, ServerRecord, SourceChoice, SourceConfig
@@ -135,7 +135,7 @@ class DatabaseServerOperations:
                 reason = escape_and_truncate(request.inherits, SUSPECT_REASON_CHARS_MAX)
                 suspects.mark_server_suspect(choice, request.identity, reason, request.address)
 
-        self._require_chosen_source()
+        require_chosen_source(self.records, "database servers")
         for each in self.records.list_recorded_servers():
             if (each.address, each.role, request.awaits_opening) == (request.address, ROLE_SOURCE, False):
                 # A call-off has given the writes back. Proxies should not wait for the next poll.
@@ -227,7 +227,7 @@ class DatabaseServerOperations:
                 raise build_promotion_in_progress_error(promotion)
             choice.maintenance_until = until
 
-        self._require_chosen_source()
+        require_chosen_source(self.records, "database servers")
         await self.records.update_source_choice(change)
         return schema.time_text(until) or ""
 
@@ -346,13 +346,6 @@ class DatabaseServerOperations:
             config = self.relay.state.source_config or SourceConfig()
             await filtered_replicas.add_filtered_replica(self.records, config, request.server_uuid, request.user)
         return ""
-
-    def _require_chosen_source(self) -> None:
-        if not self.records.is_source_chosen:
-            raise UnavailableError(
-                "cannot record database servers: the relay has not pulled from a source yet",
-                hint="kingbus source status",
-            )
 
 
 def _row_loss_blocking_promotion(choice: SourceChoice, found: PromotionAssessment) -> str | None:

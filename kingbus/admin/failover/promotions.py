@@ -7,23 +7,24 @@ record each step in the Raft log.
 
 import time
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
-from kingbus.admin.api.errors import UnavailableError, no_leader
+from kingbus.admin.api.errors import no_leader
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import ForwardedLeaderOperation, LeaderRoute
 from kingbus.admin.failover import promotion_record
 from kingbus.admin.failover.promotion_evidence import PromotionObservations
 from kingbus.admin.failover.reach import SourceReachability, SourceReachabilityMonitor
+from kingbus.admin.failover.stored_source import require_chosen_source
 from kingbus.admin.proxies.locations import locate_servers, offer_to_members
 from kingbus.errors import KingbusError
 from kingbus.node.clocks import read_voters_time
 from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import Promotion, SourceChoice
 from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.source.choice.records import SourceChoiceStore
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state import leftovers
 from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_DONE, PROMOTION_SOURCE_SWITCHED
@@ -41,17 +42,7 @@ WRITABILITY_UNKNOWN_TEXT: Final = "may or may not take writes"
 """
 
 
-def check_promotions_supported(records: SourceChoiceStore) -> None:
-    """Raise UnavailableError if the promotion of a replica to source cannot be written to the Raft log, because the
-    relay has never replicated.
-    """
-    if not records.is_source_chosen:
-        raise UnavailableError(
-            "cannot record a promotion: the relay has not pulled from a source yet",
-            hint="kingbus source status",
-        )
-
-
+@dataclass(eq=False, kw_only=True)
 class PromotionOperations:
     """The leader's operations that record the promotion of a replica to source on one replication channel, and that
     report which server currently accepts writes.
@@ -59,26 +50,16 @@ class PromotionOperations:
 
     TAG = "source"
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        relay: ChannelBinlogReader,
-        receiver: BinlogReceiver,
-        reach: SourceReachabilityMonitor,
-        evidence: PromotionObservations,
-        doubt_commits: Callable[[], str],
-    ) -> None:
-        self._doubt_commits = doubt_commits
-        self.evidence = evidence
-        self._node = node
-        self._relay = relay
-        self._receiver = receiver
-        self._reach = reach
-        self._doubted = (0, 0.0)
-        """The id of an unfinished promotion that a client wants to replace, and the monotonic time of its first
-        request. `STUCK_PROMOTION_GRACE_SECONDS` is counted from that time.
-        """
+    node: RaftDriver
+    relay: ChannelBinlogReader
+    receiver: BinlogReceiver
+    reach: SourceReachabilityMonitor
+    evidence: PromotionObservations
+    doubt_commits: Callable[[], str]
+    _doubted: tuple[int, float] = field(default=(0, 0.0), init=False)
+    """The id of an unfinished promotion that a client wants to replace, and the monotonic time of its first
+    request. `STUCK_PROMOTION_GRACE_SECONDS` is counted from that time.
+    """
 
     @LeaderRoute(
         "POST",
@@ -91,22 +72,22 @@ class PromotionOperations:
         reply_data_type=replies.PromotionData,
     )
     async def begin(self, request: schema.BeginPromotion) -> dict[str, Any]:
-        check_promotions_supported(self._receiver.records)
+        require_chosen_source(self.receiver.records, "a promotion")
         reach = None
-        if promotion_record.needs_source_probe(self._relay.state.choice, request):
-            reach = await self._reach.now(seconds=SOURCE_PROBE_WAIT_SECONDS)
+        if promotion_record.needs_source_probe(self.relay.state.choice, request):
+            reach = await self.reach.now(seconds=SOURCE_PROBE_WAIT_SECONDS)
         is_lost = reach is not None and reach.state == "lost"
 
         def change(choice: SourceChoice) -> None:
             is_gone = is_lost or self._may_abandon_promotion(choice.promotion, request)
-            config = self._relay.state.source_config
-            promotion_record.begin_promotion(choice, config, request, is_lost=is_gone, now=read_voters_time(self._node))
+            config = self.relay.state.source_config
+            promotion_record.begin_promotion(choice, config, request, is_lost=is_gone, now=read_voters_time(self.node))
             is_by_hand = choice.promotion.state == PROMOTION_BEGUN and not (request.by_guard or request.abandons)
             if is_by_hand:
-                is_unread = request.is_lost or not self._receiver.get_session_state().is_running
-                choice.promotion.commit_doubt = self._doubt_commits() if is_unread else ""
+                is_unread = request.is_lost or not self.receiver.get_session_state().is_running
+                choice.promotion.commit_doubt = self.doubt_commits() if is_unread else ""
 
-        stored = await self._receiver.records.update_source_choice(change)
+        stored = await self.receiver.records.update_source_choice(change)
         self.evidence.record_promotion_start(stored.promotion, reach, is_lost=request.is_lost)
         return views.describe_promotion(stored.promotion).model_dump()
 
@@ -134,17 +115,17 @@ class PromotionOperations:
         reply_data_type=replies.PromotionData,
     )
     async def advance(self, request: schema.AdvancePromotion) -> dict[str, Any]:
-        check_promotions_supported(self._receiver.records)
+        require_chosen_source(self.receiver.records, "a promotion")
 
         def change(choice: SourceChoice) -> None:
             was_done = choice.promotion.state == PROMOTION_DONE
-            promotion_record.advance(choice, request, now=read_voters_time(self._node))
+            promotion_record.advance(choice, request, now=read_voters_time(self.node))
             if request.state == PROMOTION_DONE and not was_done:
                 leftovers.note_promotion_done(choice)
 
-        stored = await self._receiver.records.update_source_choice(change)
+        stored = await self.receiver.records.update_source_choice(change)
         if request.state == PROMOTION_DONE:
-            self._receiver.note_made_writable(stored.address)
+            self.receiver.note_made_writable(stored.address)
         self.evidence.record_promotion_timing(stored.promotion, request)
         return views.describe_promotion(stored.promotion).model_dump()
 
@@ -183,8 +164,8 @@ class PromotionOperations:
         # The request contains only the replication channel's name, which the router has already used to select this
         # object.
         del request
-        if self._receiver.records.is_source_chosen:
-            await self._receiver.records.update_source_choice(lambda choice: choice.ClearField("incident"))
+        if self.receiver.records.is_source_chosen:
+            await self.receiver.records.update_source_choice(lambda choice: choice.ClearField("incident"))
         return ""
 
     async def read_current_source_address(self) -> str:
@@ -193,28 +174,28 @@ class PromotionOperations:
         leader.
         """
         try:
-            await self._node.wait_until_index_applied(await self._node.read_index())
+            await self.node.wait_until_index_applied(await self.node.read_index())
         except KingbusError as error:
             raise no_leader() from error
-        config = self._relay.state.source_config
+        config = self.relay.state.source_config
         if config is None or not config.addresses:
             return ""
-        return self._receiver.records.choice(config).address
+        return self.receiver.records.choice(config).address
 
     @ForwardedLeaderOperation("GET", PRIMARY_CHECK_PATH)
     async def primary(self) -> dict[str, object]:
         """Answer a load balancer's primary check: return the source server's `address`, and in `closed` the reason why
         it accepts no writes, if any. A Raft quorum confirms that the answer is current. `ips` is for the proxies.
         """
-        config = self._relay.state.source_config
+        config = self.relay.state.source_config
         if config is None or not config.addresses:
             return {"address": "", "closed": "no source is stored"}
-        asked = self._receiver.records.choice(config).address
-        reach = await self._reach.now(seconds=PRIMARY_PROBE_WAIT_SECONDS)
-        await self._node.wait_until_index_applied(await self._node.read_index())
-        choice = self._receiver.records.choice(self._relay.state.source_config or config)
+        asked = self.receiver.records.choice(config).address
+        reach = await self.reach.now(seconds=PRIMARY_PROBE_WAIT_SECONDS)
+        await self.node.wait_until_index_applied(await self.node.read_index())
+        choice = self.receiver.records.choice(self.relay.state.source_config or config)
         closed = _why_not_writable(choice, reach) if choice.address == asked else "has just been chosen"
-        return {"address": choice.address, "closed": closed, "ips": offer_to_members(locate_servers(self._relay.state))}
+        return {"address": choice.address, "closed": closed, "ips": offer_to_members(locate_servers(self.relay.state))}
 
 
 def _why_not_writable(choice: SourceChoice, reach: SourceReachability) -> str:

@@ -8,8 +8,9 @@ from typing import Any, Final
 
 from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
-from kingbus.admin.api.errors import ConflictError, UnavailableError
+from kingbus.admin.api.errors import ConflictError
 from kingbus.admin.common.operation import LeaderRoute
+from kingbus.admin.failover.stored_source import require_chosen_source
 from kingbus.pb.command_pb2 import Leftover, SourceChoice
 from kingbus.problems import Problem, ProblemCode
 from kingbus.relay.channel_log import ChannelBinlogReader
@@ -112,11 +113,7 @@ class ReviewOperations:
         return ""
 
     async def _update(self, change: Callable[[SourceChoice], None]) -> None:
-        if not self._records.is_source_chosen:
-            raise UnavailableError(
-                "cannot record the review: the relay has not pulled from a source yet",
-                hint="kingbus source status",
-            )
+        require_chosen_source(self._records, "the review")
         await self._records.update_source_choice(change)
 
 

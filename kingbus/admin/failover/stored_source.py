@@ -18,6 +18,7 @@ from kingbus.pb.command_pb2 import Command, SourceConfig
 from kingbus.problems import ProblemCode
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, Secret, SecretError
+from kingbus.source.choice.records import SourceChoiceStore
 from kingbus.source.receiver import BinlogReceiver
 from kingbus.state.contents import copy_protobuf_message
 
@@ -28,6 +29,16 @@ NO_PASSWORD_TEXT: Final = "with the login aws-iam, the relay signs a token for e
 BACK_TO_PASSWORD_HINT: Final = (
     "to use a password, stop the source, then: kingbus source set --login password --password-file FILE"
 )
+
+
+def require_chosen_source(records: SourceChoiceStore, what: str) -> None:
+    """Raise UnavailableError if `what`, such as the promotion of a replica to source, cannot be written to the Raft
+    log, because the relay has never replicated.
+    """
+    if not records.is_source_chosen:
+        raise UnavailableError(
+            f"cannot record {what}: the relay has not pulled from a source yet", hint="kingbus source status"
+        )
 
 
 class StoredSourceSettings:

@@ -49,8 +49,6 @@ def build_replica_rows(
             # read the `/live` stream have always received them.
             **replica,
             "name": name,
-            "uuid": replica["uuid"],
-            "channel": replica["channel"],
             "state": state,
             "severity": worst.get(str(names.subject_of(replica)), ""),
             "seconds_until_cut_off": None if left is None else int(left),
@@ -59,12 +57,8 @@ def build_replica_rows(
     for each in status["replicas"]:
         lag = each["lag_seconds"]
         yield common(each, replica_states.state_of_connected_replica(each)) | {
-            "node": each["node"],
-            "server_id": each["server_id"],
             "lag_seconds": None if lag is None else round(lag, 1),
-            "lag_bytes": each["lag_bytes"],
             "tls": each.get("tls"),
-            "semi_sync": each["semi_sync"],
             "since": each["connect_time"],
         }
     for gone in status["away"]:
