@@ -174,7 +174,7 @@ class FilteredBinlogScanner:
         """
         self._log = log
         self._needs = needs
-        self._end = end or (log.state.visible.file, log.state.visible.position)
+        self._end = end or log.state.visible.place
         self._files = deque(file for file in files if file.ordinal <= self._end[0])
         # Copy the metadata of the newest binlog file, which is still being modified. Otherwise the scan would not
         # notice if the file's beginning is purged before it is read.

@@ -45,7 +45,7 @@ class TransactionSearch:
         """The transactions that may have been missed, because a statement was too long to be searched whole."""
         self._log = log
         self._criteria = criteria
-        self._end = log.state.visible.file, log.state.visible.position
+        self._end = log.state.visible.place
         self._tables = TableMapCache()
         self._follows = follows_renames and any(it.name != ALL_TABLES for it in criteria.tables)
         self._renames: TableRenameTracker | None = None

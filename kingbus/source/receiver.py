@@ -222,7 +222,6 @@ class BinlogReceiver:
             ),
             gate=self._gate,
             is_full=is_full,
-            lowest_version=lowest_version,
             going_on=self._mark_replication_running,
             clock=clock,
             full_wait_seconds=timings.disk_full_wait_seconds,

@@ -241,7 +241,6 @@ class ReplicationSessionRunner:
         first_mode: FirstModeChooser,
         gate: ReceiverGate,
         is_full: Callable[[], bool],
-        lowest_version: Callable[[], int],
         going_on: Callable[[], None],
         clock: Callable[[], float],
         full_wait_seconds: float,
@@ -266,7 +265,6 @@ class ReplicationSessionRunner:
         self._first_mode = first_mode
         self._gate = gate
         self._is_full = is_full
-        self._lowest_version = lowest_version
         self._going_on = going_on
         self._clock = clock
         self._full_wait_seconds = full_wait_seconds
@@ -628,7 +626,7 @@ class ReplicationSessionRunner:
             mode=config.mode or GTID_MODE,
             gtid_mode=info.gtid_mode.upper(),
         )
-        proposed.is_encrypted = is_encrypted and self._lowest_version() >= MIN_VERSION_FOR_ENCRYPTED_SESSIONS
+        proposed.is_encrypted = is_encrypted and self._records.lowest_version() >= MIN_VERSION_FOR_ENCRYPTED_SESSIONS
         session = await propose_and_wait_until_applied(self._node, Command(receiver_session=proposed))
         state = self._relay.state
         if state.session != session:
@@ -705,6 +703,7 @@ class ReplicationSessionRunner:
             position=point.dump_position,
         )
         columns = ColumnWatch(self._relay, self._records.update_source_choice, semi_sync=config.semi_sync)
+        watches_columns = columns.is_needed and self._records.lowest_version() >= MIN_VERSION_FOR_READER_STOPS
         self._pump = BinlogDumpReader(
             connection,
             stream,
@@ -714,7 +713,7 @@ class ReplicationSessionRunner:
             semi_sync=config.semi_sync,
             is_full=self._is_full,
             gate=self._gate,
-            columns=columns if columns.is_needed and self._lowest_version() >= MIN_VERSION_FOR_READER_STOPS else None,
+            columns=columns if watches_columns else None,
             full_wait_seconds=self._full_wait_seconds,
             batch_interval=self._batch_interval,
             going_on=self._report_progress,
@@ -775,10 +774,10 @@ class ReplicationSessionRunner:
             if self._pump.quiet_at is not None:
                 # This dump has read the whole binary log, so an earlier failure was a passing one.
                 self.retry.unreadable = None
-            event = locate_failure(error, point, stream.next_event_place, self._log_end)
+            event = locate_failure(error, point, stream.next_event_place, self._relay.state.visible.place)
             raise self.retry.record_unreadable(event, has_gtids=point.gtid_mode) from None
         except (AnonymousTransactionError, *GTID_MODE_REFUSALS) as error:
-            event = locate_failure(error, point, stream.next_event_place, self._log_end)
+            event = locate_failure(error, point, stream.next_event_place, self._relay.state.visible.place)
             if config.mode == FILE_POSITION_MODE and event.spoils_only_comparison:
                 self.retry.unreadable = event
                 raise ReplicationSessionEndedError(
@@ -796,15 +795,10 @@ class ReplicationSessionRunner:
             ) from error
 
     @property
-    def _log_end(self) -> tuple[int, int]:
-        visible = self._relay.state.visible
-        return visible.file, visible.position
-
-    @property
     def _stuck_at(self) -> UnreadableEvent | None:
         """The unreadable event since which the relay has stored nothing, if any."""
         event = self.retry.unreadable
-        return event if event is not None and event.log_end == self._log_end else None
+        return event if event is not None and event.log_end == self._relay.state.visible.place else None
 
     def _report_progress(self) -> None:
         """Report that events arrive, unless they may only lead up to a known damage again."""

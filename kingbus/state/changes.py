@@ -30,6 +30,10 @@ class VisibleEnd:
     served_name: str = ""
     position: int = 0
 
+    @property
+    def place(self) -> tuple[int, int]:
+        return self.file, self.position
+
 
 @dataclass(slots=True, kw_only=True)
 class CommandResult:

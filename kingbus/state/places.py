@@ -44,7 +44,7 @@ def find_reason_to_ignore_place(state: RelayStateData, place: SourcePlace) -> st
     """Return why a new place cannot be applied, or "" if it can."""
     if place.epoch != state.epoch + 1:
         return f"the place begins epoch {place.epoch}, but the present epoch is {state.epoch}"
-    if (place.after_file, place.after_position) != (state.visible.file, state.visible.position):
+    if (place.after_file, place.after_position) != state.visible.place:
         return "the relay has received more events since the place was found"
     ranges = place.ranges
     if not 0 < len(ranges) <= PLACE_RANGES_MAX or ranges[0].start != FIRST_EVENT_POSITION or ranges[-1].end:

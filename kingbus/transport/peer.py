@@ -453,7 +453,8 @@ class Peer:
         self.name = name
         self.members_index = members_index
         self.facts = PeerFacts()
-        self._urls = tuple(urls)
+        self.urls = tuple(urls)
+        """The other node's peer URLs, as listed in the cluster membership or in that node's handshake."""
         self.recorded_urls: tuple[str, ...] = ()
         """The URLs in this node's own membership."""
         self._reached = ""
@@ -468,18 +469,13 @@ class Peer:
         self._complaints: set[str] = set()
 
     @property
-    def urls(self) -> tuple[str, ...]:
-        """The other node's peer URLs, as listed in the cluster membership or in that node's handshake."""
-        return self._urls
-
-    @property
     def addresses(self) -> tuple[str, ...]:
         """The URLs at which this node tries to connect to the other node.
 
         Besides the current peer URLs, they include the last URL that worked, because a node whose URL was changed keeps
         listening at the old one until it is restarted. The recorded URLs stay too, in case a handshake has misled.
         """
-        return tuple(dict.fromkeys(filter(None, (*self._urls, *self.recorded_urls, self._reached))))
+        return tuple(dict.fromkeys(filter(None, (*self.urls, *self.recorded_urls, self._reached))))
 
     @property
     def process_id(self) -> int:
@@ -530,8 +526,8 @@ class Peer:
         """Change the URLs at which this node connects to the other node. Open connections are kept, and a pending
         reconnection is tried at once.
         """
-        if set(urls) != set(self._urls):
-            self._urls = tuple(urls)
+        if set(urls) != set(self.urls):
+            self.urls = tuple(urls)
             for lane in self._lanes.values():
                 lane.wake()
 

@@ -183,9 +183,8 @@ class PlaceSwitch:
         while True:
             left = give_up_at - trio.current_time()
             found = await self._search(login, info, wanted, max(left, 1.0))
-            visible = self.relay.state.visible
             # A search that was under way has compared an earlier end.
-            is_outdated = found.outcome is Outcome.FOUND and found.relay_end != (visible.file, visible.position)
+            is_outdated = found.outcome is Outcome.FOUND and found.relay_end != self.relay.state.visible.place
             if not (found.outcome is Outcome.BEHIND or is_outdated) or left <= 0:
                 _raise_unless_found(found)
                 return found

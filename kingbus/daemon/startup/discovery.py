@@ -201,23 +201,12 @@ class StartupPeerClient:
         if self._listens is None or not is_replacement_member(own, cluster):
             return await self._fetch_and_store_cluster_key(prepared)
         secret = secrets.token_bytes(REACHABILITY_TOKEN_BYTES)
-        answer = partial(
-            answer_reachability_checks,
-            name=self._name,
-            token=derive_reachability_token(secret),
-            security=PeerTlsConnector(None),
-        )
-        with open_listening_socket(self._listens, what="peer-url") as opened:
-            listener = opened.listener()
-            async with listener, trio.open_nursery() as nursery:
-                await nursery.start(answer, listener)
-                try:
-                    problem = await self._fetch_and_store_cluster_key(prepared, secret)
-                # This error means that the received cluster key could not be written to disk.
-                except KingbusError as error:
-                    problem = str(error)
-                nursery.cancel_scope.cancel()
-        return problem
+        async with answer_at_peer_port(self._name, self._listens, derive_reachability_token(secret)):
+            try:
+                return await self._fetch_and_store_cluster_key(prepared, secret)
+            # This error means that the received cluster key could not be written to disk.
+            except KingbusError as error:
+                return str(error)
 
     async def _fetch_and_store_cluster_key(self, prepared: BootstrapResult, secret: bytes = b"") -> str:
         """Fetch the cluster's shared secret key from another member, and store the key on disk.
@@ -269,6 +258,30 @@ class StartupPeerClient:
         """
         is_strict = self._is_strict or path_exists(self._directory.path / PEER_TLS_REQUIRED_MARKER_FILE)
         return self._key if is_strict else None
+
+
+@asynccontextmanager
+async def answer_at_peer_port(name: str, listens: Address, proof: str) -> AsyncIterator[None]:
+    """During a request to join or for the cluster key, listen on the peer port and answer the connection with which a
+    member verifies that this node's address is reachable.
+
+    The listener is closed afterwards, so that peers which connect before the node runs are refused instead of left
+    waiting. Another socket keeps the address bound, so that no other process can take it.
+    """
+    opened = open_listening_socket(listens, what="peer-url")
+    listener = opened.listener()
+    try:
+        async with trio.open_nursery() as nursery:
+            # Answer the address check over TLS, because the answer contains a secret token. No verifiable
+            # certificate is used, because this node has none before it has joined.
+            answer = partial(
+                answer_reachability_checks, listener, name=name, token=proof, security=PeerTlsConnector(None)
+            )
+            await nursery.start(answer)
+            yield
+            nursery.cancel_scope.cancel()
+    finally:
+        await trio.aclose_forcefully(listener)
 
 
 def _other_peer_urls(prepared: BootstrapResult) -> list[str]:

@@ -10,7 +10,6 @@ import random
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 import trio
@@ -22,6 +21,7 @@ from kingbus.admin.api.token_text import TokenText
 from kingbus.admin.api.validation import validated
 from kingbus.api_types import NameToken, RemoveMember
 from kingbus.config import Config
+from kingbus.daemon.startup.discovery import answer_at_peer_port
 from kingbus.daemon.startup.replacement import wait_for_cluster_invitation
 from kingbus.daemon.startup.token_join import (
     JoinDiscoveryReply,
@@ -29,15 +29,14 @@ from kingbus.daemon.startup.token_join import (
     create_join_token_for_self,
     send_join_request,
 )
-from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.errors import KingbusError
 from kingbus.existence import path_exists
 from kingbus.inputs.addresses import Address, MemberUrl
 from kingbus.inputs.units import format_size
 from kingbus.membership.cluster import parse_initial_cluster
-from kingbus.net.sockets import open_bound_socket, open_listening_socket
+from kingbus.net.sockets import open_bound_socket
 from kingbus.node.bootstrap import has_member_removed_marker, read_membership_saved_at_join, require_directory_of_member
-from kingbus.node.dial_back import REACHABILITY_TOKEN_BYTES, answer_reachability_checks
+from kingbus.node.dial_back import REACHABILITY_TOKEN_BYTES
 from kingbus.security.secrets import ClusterKeyWriteError
 from kingbus.state.retention import limit_segment_size
 from kingbus.storage.directory import DataDirectory, NodeIdentity, read_identity_file
@@ -204,7 +203,7 @@ async def _request_membership(
 
     @asynccontextmanager
     async def asking() -> AsyncIterator[None]:
-        async with _answer_leader_reachability_check(config.name, listens, proof), _create_join_marker_file(directory):
+        async with answer_at_peer_port(config.name, listens, proof), _create_join_marker_file(directory):
             yield
 
     api = joining.admin_client
@@ -274,30 +273,6 @@ async def _create_join_marker_file(directory: DataDirectory) -> AsyncIterator[No
         if is_first and 400 <= error.status < 500:
             mark.unlink()
         raise
-
-
-@asynccontextmanager
-async def _answer_leader_reachability_check(name: str, listens: Address, proof: str) -> AsyncIterator[None]:
-    """During a join request, listen on the peer port and answer the connection with which the leader verifies that this
-    node's address is reachable.
-
-    The listener is closed afterwards, so that peers which connect before the node runs are refused instead of left
-    waiting. Another socket keeps the address bound, so that no other process can take it.
-    """
-    opened = open_listening_socket(listens, what="peer-url")
-    listener = opened.listener()
-    try:
-        async with trio.open_nursery() as nursery:
-            # Answer the leader's address check over TLS, because the answer contains a secret token. No verifiable
-            # certificate is used, because this node has none before it has joined.
-            answer = partial(
-                answer_reachability_checks, listener, name=name, token=proof, security=PeerTlsConnector(None)
-            )
-            await nursery.start(answer)
-            yield
-            nursery.cancel_scope.cancel()
-    finally:
-        await trio.aclose_forcefully(listener)
 
 
 async def _run_in_abandonable_thread(function: Any, *arguments: Any) -> Any:

@@ -8,6 +8,7 @@ link's own time: a kubelet makes the link once for each pod, and changes only wh
 import os
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
@@ -95,10 +96,7 @@ async def discard_removed_member(options: NodeOptions, runner: BlockingCallRunne
     keys = await runner(ClusterKeyring.load, config.cluster_key_file)
     dial = dial_members(config, keys)
     urls = [url for name, each in config.initial_members if name != config.name for url in each]
-
-    async def ask(url: str) -> ClusterInfoReply:
-        return await fetch_cluster_info(url, name=config.name, dial=dial)
-
+    ask = partial(fetch_cluster_info, name=config.name, dial=dial)
     with await runner(DataDirectory.open_existing, config.data_dir) as directory:
         deadline = trio.current_time() + LEADER_WAIT_SECONDS_MAX
         while True:

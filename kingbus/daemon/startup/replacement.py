@@ -6,6 +6,7 @@ Files left by a failed start before the replacement are deleted. This module mus
 
 import os
 import shutil
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -19,7 +20,7 @@ from kingbus.existence import folder_exists, path_exists
 from kingbus.inputs.addresses import Address, MemberUrl
 from kingbus.net.sockets import open_listening_socket
 from kingbus.node.bootstrap import fetch_cluster_info_from_members, read_membership_saved_at_join
-from kingbus.node.discovery import ClusterInfoReply, fetch_cluster_info
+from kingbus.node.discovery import fetch_cluster_info
 from kingbus.node.invitation import INVITATION_INTERVAL_SECONDS, InvitationListener
 from kingbus.storage.crash_scan import has_seen_no_election
 from kingbus.storage.directory import DataDirectory
@@ -95,11 +96,7 @@ async def has_only_failed_start_files(config: Config, directory: DataDirectory, 
     known = [*config.initial_members]
     known += [(each.name, each.peer_urls) for each in await runner(read_membership_saved_at_join, directory) or ()]
     others = {url for name, urls in known if name != config.name for url in urls}
-    security = PeerTlsConnector(None)
-
-    async def ask(url: str) -> ClusterInfoReply:
-        return await fetch_cluster_info(url, name=config.name, dial=security.dial)
-
+    ask = partial(fetch_cluster_info, name=config.name, dial=PeerTlsConnector(None).dial)
     return any(
         answer.cluster.cluster_id == identity.cluster_id
         and identity.member_id in answer.cluster.removed

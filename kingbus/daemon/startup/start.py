@@ -7,7 +7,7 @@ address. It must not depend on the objects and tasks of a running node.
 """
 
 import random
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -380,11 +380,8 @@ def _finish_snapshot_install(
     if database.installing() is None:
         return
     assert directory.identity is not None, "a snapshot is installed by a member"
-    store = open_raft_log(config, directory, directory.identity, secret)
-    try:
+    with closing(open_raft_log(config, directory, directory.identity, secret)) as store:
         snapshot = resume_snapshot_install(directory, database, store)
-    finally:
-        store.close()
     assert snapshot is not None
     _log.info("finished installing a snapshot", index=snapshot.index)
 
@@ -397,11 +394,9 @@ def _rebuild_index_database_if_empty(
     """
     if database.applied() or not directory.has_log:
         return
-    log = RaftLogStore.open_for_reading(directory.log_path, keys=derive_log_encryption_keys(directory.path, secret))
-    try:
+    keys = derive_log_encryption_keys(directory.path, secret)
+    with closing(RaftLogStore.open_for_reading(directory.log_path, keys=keys)) as log:
         seed_empty_database_from_snapshot(directory, database, log)
-    finally:
-        log.close()
 
 
 def open_raft_log(

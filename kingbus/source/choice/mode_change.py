@@ -108,7 +108,7 @@ class ChangeToGtidsTask:
         state = self._relay.state
         if state.source is None or state.source.gtid_mode != "ON":
             return False
-        end, at_relay = self._get_end(), state.executed.copy()
+        end, at_relay = self._relay.state.visible.place, state.executed.copy()
         if (await connection.settings()).gtid_mode != "ON":
             return False
         committed, _, owned = await connection.gtid_sets()
@@ -120,14 +120,14 @@ class ChangeToGtidsTask:
         if plan_change(state, mark, is_at_end=True) is None:
             return False
         is_at_end = await connection.ends_at(state.files[-1].name, end[1]) and await self._ends_with_gtids()
-        return is_at_end and end == self._get_end() and await self._change(mark, is_at_end=True)
+        return is_at_end and end == self._relay.state.visible.place and await self._change(mark, is_at_end=True)
 
     async def run(self, connect: Callable[[], Awaitable[SourceConnection]]) -> None:
         """Return once the relay has changed. Ask the source for a mark, and again whenever the log has paused."""
-        seen, retry_at = self._get_end(), 0.0
+        seen, retry_at = self._relay.state.visible.place, 0.0
         while self._mark is None or not await self._change(self._mark, is_at_end=False):
             await trio.sleep(_POLL_SECONDS)
-            source, before, seen = self._relay.state.source, seen, self._get_end()
+            source, before, seen = self._relay.state.source, seen, self._relay.state.visible.place
             if source is None or source.gtid_mode != "ON":
                 self._mark = None
             elif (self._mark is None or before == seen != self._asked_at) and trio.current_time() >= retry_at:
@@ -138,10 +138,6 @@ class ChangeToGtidsTask:
                 except KingbusError as error:
                     _log.info("cannot ask the source for its GTIDs", reason=str(error))
                     self._asked_at, retry_at = None, trio.current_time() + _RETRY_SECONDS
-
-    def _get_end(self) -> tuple[int, int]:
-        visible = self._relay.state.visible
-        return visible.file, visible.position
 
     async def _ends_with_gtids(self) -> bool:
         """Return whether the relay's last file with a GTID, and all later ones, have no anonymous transaction."""

@@ -218,7 +218,7 @@ class SourceSettingsWatcher:
             if is_last and not is_light and poll is not None:
                 return
             poll = await (connection.light_pulse(with_disk=is_last) if is_light else connection.pulse())
-            self._polled_end, self._monitor.is_polled_lightly = self._get_log_end(), is_light
+            self._polled_end, self._monitor.is_polled_lightly = self._relay.state.visible.place, is_light
             self._monitor.record_semi_sync_poll(poll)
             await self._check_reserved_login_privilege(connection)
             await self._pulsed(poll)
@@ -245,17 +245,13 @@ class SourceSettingsWatcher:
     def _is_news(self) -> bool:
         return self._reported() != self._registered or self._has_source_rotated_binlog()
 
-    def _get_log_end(self) -> tuple[int, int]:
-        visible = self._relay.state.visible
-        return visible.file, visible.position
-
     def _may_poll_lightly(self) -> bool:
         """Return whether nothing depends on the next second's poll, and nothing hints that commits wait."""
         polls = self._monitor.polls
         if needs_close_polls(self._relay.state) or self._gate.waits_for or self._gate.is_purge_postponed:
             return False
         has_semi_sync = bool(polls and polls[-1].semi_sync and polls[-1].semi_sync.is_enabled)
-        may_hang = self._monitor.is_disk_awaited and self._polled_end == self._get_log_end()
+        may_hang = self._monitor.is_disk_awaited and self._polled_end == self._relay.state.visible.place
         return not (has_semi_sync or may_hang)
 
     async def _wait_for_turn(self, *, logs_in: bool) -> None:

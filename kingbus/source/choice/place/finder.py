@@ -189,8 +189,7 @@ class PlaceFinder:
     async def _run_round(self, search: _Search) -> None:
         search.failure = None
         try:
-            visible = self._relay.state.visible
-            if self._window is None or self._window.end != (visible.file, visible.position):
+            if self._window is None or self._window.end != self._relay.state.visible.place:
                 self._window = await read_window(self._relay)
             try:
                 await _read_on(search, self._window)

@@ -111,7 +111,7 @@ async def read_window(log: ChannelBinlogReader) -> Window:
             break
     return Window(
         parts=parts,
-        end=(visible.file, visible.position),
+        end=visible.place,
         source_id=0 if state.source is None else state.source.source_id,
         of_earlier_epochs=earlier,
         held_files=frozenset((file.name, file.start.created) for file in files),
