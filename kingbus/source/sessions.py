@@ -10,7 +10,7 @@ A session ends when a proposal is refused or lost, when the connection fails, or
 
 import math
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
@@ -223,79 +223,61 @@ class DumpRetryPlan:
         self.resume_by_gtid_set, self.lost_places = False, 0
 
 
+@dataclass(eq=False, kw_only=True)
 class ReplicationSessionRunner:
     """Runs replication sessions with the source, one at a time. A session is one connection, from the login to the end
     of its binlog dump. `get_session_snapshot` returns the current session's state.
+
+    `going_on` is called whenever binlog events arrive. `full_wait_seconds` is how long a session waits while the
+    reserved disk space (`reserve-data-size`) is full. `named` holds fields to add to log lines. `Receiver`
+    describes the other arguments.
     """
 
-    def __init__(
-        self,
-        *,
-        node: ProposingRaftNode,
-        relay: ChannelBinlogReader,
-        identity: RelayIdentityProvider,
-        inquiry: SourceExaminer,
-        records: SourceChoiceStore,
-        monitor: SourceMonitor,
-        spare: SpareSourceConnectionPool,
-        first_mode: FirstModeChooser,
-        gate: ReceiverGate,
-        is_full: Callable[[], bool],
-        going_on: Callable[[], None],
-        clock: Callable[[], float],
-        full_wait_seconds: float,
-        batch_bytes: int,
-        batch_interval: float,
-        counts: metrics.ReceiverMetrics,
-        named: Mapping[str, str],
-    ) -> None:
-        """Prepare to run replication sessions with the source of one channel.
+    node: ProposingRaftNode
+    relay: ChannelBinlogReader
+    identity: RelayIdentityProvider
+    inquiry: SourceExaminer
+    records: SourceChoiceStore
+    monitor: SourceMonitor
+    spare: SpareSourceConnectionPool
+    first_mode: FirstModeChooser
+    gate: ReceiverGate
+    is_full: Callable[[], bool]
+    going_on: Callable[[], None]
+    clock: Callable[[], float]
+    full_wait_seconds: float
+    batch_bytes: int
+    batch_interval: float
+    counts: metrics.ReceiverMetrics
+    named: Mapping[str, str]
+    retry: DumpRetryPlan = field(default_factory=DumpRetryPlan, init=False)
+    handoff: SemiSyncConnectionCloser = field(default_factory=SemiSyncConnectionCloser, init=False)
+    hangs: HangTracker = field(default_factory=HangTracker, init=False)
+    lapses: AsyncCommitTracker = field(default_factory=AsyncCommitTracker, init=False)
+    proposed: int = field(default=0, init=False)
+    """The total number of Raft log entries proposed by all finished replication connections. An increase shows that
+    the last connection made progress.
+    """
+    _facts: ReplicationSessionSnapshot = field(default_factory=ReplicationSessionSnapshot, init=False)
+    """The values of the current replication session that rarely change, such as the source's address. The method
+    `get_session_snapshot` adds the latest polls and the binlog dump's progress.
+    """
+    _measured: tuple[ReceiverSession, ReplicationSessionSnapshot, ReplicationSessionSnapshot] | None = field(
+        default=None, init=False
+    )
+    _server: ServerAddressPollState | None = field(default=None, init=False)
+    """The object that holds the login and poll results for the source address of the latest replication
+    connection.
+    """
+    _first_poll: SourcePollResult | None = field(default=None, init=False)
+    """The poll from before the dump, which serves until the polling connection answers."""
+    _asked_at: float | None = field(default=None, init=False)
+    """The time since which the session has been waiting for the source to answer its login and first queries."""
+    _pump: BinlogDumpReader | None = field(default=None, init=False)
+    """The object that reads the current dump, or None if no dump is running."""
 
-        `going_on` is called whenever binlog events arrive. `full_wait_seconds` is how long a session waits while the
-        reserved disk space (`reserve-data-size`) is full. `named` holds fields to add to log lines. `Receiver`
-        describes the other arguments.
-        """
-        self._node = node
-        self._relay = relay
-        self._identity = identity
-        self._inquiry = inquiry
-        self._records = records
-        self._monitor = monitor
-        self._spare = spare
-        self._first_mode = first_mode
-        self._gate = gate
-        self._is_full = is_full
-        self._going_on = going_on
-        self._clock = clock
-        self._full_wait_seconds = full_wait_seconds
-        self._batch_bytes = batch_bytes
-        self._batch_interval = batch_interval
-        self._metrics = counts
-        self._named = named
-        self.retry = DumpRetryPlan()
-        self.following = GroupRoleFollower(relay=relay, inquiry=inquiry, records=records)
-        self.handoff = SemiSyncConnectionCloser()
-        self.hangs = HangTracker()
-        self.lapses = AsyncCommitTracker()
-        self.proposed = 0
-        """The total number of Raft log entries proposed by all finished replication connections. An increase shows that
-        the last connection made progress.
-        """
-        self._facts = ReplicationSessionSnapshot()
-        """The values of the current replication session that rarely change, such as the source's address. The method
-        `get_session_snapshot` adds the latest polls and the binlog dump's progress.
-        """
-        self._measured: tuple[ReceiverSession, ReplicationSessionSnapshot, ReplicationSessionSnapshot] | None = None
-        self._server: ServerAddressPollState | None = None
-        """The object that holds the login and poll results for the source address of the latest replication
-        connection.
-        """
-        self._first_poll: SourcePollResult | None = None
-        """The poll from before the dump, which serves until the polling connection answers."""
-        self._asked_at: float | None = None
-        """The time since which the session has been waiting for the source to answer its login and first queries."""
-        self._pump: BinlogDumpReader | None = None
-        """The object that reads the current dump, or None if no dump is running."""
+    def __post_init__(self) -> None:
+        self.following = GroupRoleFollower(relay=self.relay, inquiry=self.inquiry, records=self.records)
 
     @property
     def address(self) -> str:
@@ -353,7 +335,7 @@ class ReplicationSessionRunner:
         """Return a snapshot of the current replication session, including its latest polls and the progress of its
         dump.
         """
-        server, state = self._server, self._relay.state
+        server, state = self._server, self.relay.state
         unsent = GtidSet()
         if server is not None and server.polls and state.source and state.source.mode != FILE_POSITION_MODE:
             logging = select_gtids_written_by(state.source.source_uuid, server.polls[-1].logging)
@@ -374,7 +356,7 @@ class ReplicationSessionRunner:
 
     def _add_measured_retention(self) -> ReplicationSessionSnapshot:
         """Return the session's facts, in which what the relay has seen overrules the source's variables."""
-        source, choice = self._relay.state.source, self._relay.state.choice
+        source, choice = self.relay.state.source, self.relay.state.choice
         if source is None or (choice is not None and choice.server_uuid != source.source_uuid):
             return self._facts
         # This runs for each batch, so the result is kept until either input is replaced.
@@ -386,7 +368,7 @@ class ReplicationSessionRunner:
 
     def pull_facts(self) -> PullFacts:
         """Return what decides whether the receiver may pause for a reader of the log."""
-        state = self._relay.state
+        state = self.relay.state
         config = state.source_config
         if config is None or not config.started:
             return PullFacts()
@@ -395,9 +377,9 @@ class ReplicationSessionRunner:
             self._add_measured_retention(),
             dump=None if self._pump is None else _snapshot_dump_progress(self._pump),
             poll=polls[-1] if polls else self._first_poll,
-            is_promoting=get_unfinished_promotion(self._records.choice(config)) is not None,
+            is_promoting=get_unfinished_promotion(self.records.choice(config)) is not None,
             newest=state.files[-1] if state.files else None,
-            now=self._clock(),
+            now=self.clock(),
         )
 
     async def run(self, config: SourceConfig) -> None:
@@ -405,7 +387,7 @@ class ReplicationSessionRunner:
         error that ended the connection.
         """
         await self._defer_change_to_gtids(config)
-        address = self._records.choice(config).address
+        address = self.records.choice(config).address
         if self.address != address:
             self._facts = replace(self._facts, address=address)
             _log.info("connecting", source=address)
@@ -413,7 +395,7 @@ class ReplicationSessionRunner:
         def context() -> SourceDecisionContext:
             # Report the source as doubtful at best, because the relay is not connected to it now. This allows a switch
             # if a different server answers at the source's address.
-            now = self._monitor.assess_source_health(config)
+            now = self.monitor.assess_source_health(config)
             return SourceDecisionContext(
                 health="doubtful" if now == "working" else now,
                 resumes_in_last_file=self._will_resend_last_transaction(),
@@ -422,49 +404,49 @@ class ReplicationSessionRunner:
 
         login = SourceLoginParameters(config=config, address=address)
         if config.semi_sync:
-            login = self._inquiry.add_spare_connection_fallback(login, self._spare.take_spare_connection)
+            login = self.inquiry.add_spare_connection_fallback(login, self.spare.take_spare_connection)
         self._asked_at = trio.current_time()
         try:
-            examined, connection = await self._inquiry.examine_and_connect_for_dump(login, context)
+            examined, connection = await self.inquiry.examine_and_connect_for_dump(login, context)
         finally:
             self._asked_at = None
         if connection is None:
             raise ServerNotUsableError(examined.source_decision, examined.report.info)
         info = examined.report.info
         assert info is not None
-        self._server = server = self._monitor.get_address_monitor(address)
+        self._server = server = self.monitor.get_address_monitor(address)
         try:
             await self._register_and_record_source(config, connection, examined)
             if config.mode == AUTO_MODE:
-                await self._first_mode.store_choice(config, info)
+                await self.first_mode.store_choice(config, info)
                 await _wait_for_restart_with_new_config()
             server.reset_for_new_session(info)
             self._facts = replace(
                 self._facts,
                 is_encrypted=connection.is_encrypted,
-                clock_difference=clock_difference(info, self._clock()),
+                clock_difference=clock_difference(info, self.clock()),
                 is_in_group=bool(info.group_name),
                 is_relay=info.waived_gtids is not None,
             )
             self._record_source_settings(info)
             if not config.semi_sync:
                 # With semi-sync the question could hang behind a commit that waits for this dump.
-                await self._inquiry.read_hourly_limits(connection, info)
+                await self.inquiry.read_hourly_limits(connection, info)
             word = await connection.request_semi_sync() if config.semi_sync else ""
             self._facts = replace(self._facts, semi_sync_source_or_master=word)
             if config.semi_sync and not word:
                 _log.warning("the source does not support semi-sync; continuing without it", source=address)
             first_file = "" if config.mode == FILE_POSITION_MODE else None
-            if self._relay.state.is_empty:
+            if self.relay.state.is_empty:
                 first_file = await choose_start_binlog_file(config, connection)
             session = await self._record_session_start_in_raft(config, info, is_encrypted=connection.is_encrypted)
-            await record_semi_sync_off_at_start(self._records, config, info)
+            await record_semi_sync_off_at_start(self.records, config, info)
             self._recheck_source_decision(login, examined, context())
             # On MariaDB, kill the binlog dump that the previous leader may have left open. That is safe at this point,
             # because committing the session's Raft log entry has proved that this node is the leader.
             if word and info.flavor == MARIADB:
                 await connection.kill_previous_dump(self._identity_at_source(config)[0])
-            self._metrics.sessions.inc()
+            self.counts.sessions.inc()
             await self._request_and_read_dump(
                 config, connection, info, session, first_file, examined.relay_source_state.anonymous_part
             )
@@ -474,16 +456,16 @@ class ReplicationSessionRunner:
                 self.proposed += self._pump.proposed
                 self._pump = None
             server.clear_replication_session_state()
-            self._gate.end_session()
-            self._metrics.open_transaction_bytes.set(0)
-            self._metrics.semi_sync_active.set(0)
+            self.gate.end_session()
+            self.counts.open_transaction_bytes.set(0)
+            self.counts.semi_sync_active.set(0)
 
     async def _defer_change_to_gtids(self, config: SourceConfig) -> None:
         """Go on by position at first if an old release has stored mode gtid, and the relay has not changed yet."""
-        if (deferred := defer_change_to_gtids(self._relay.state, config)) is config:
+        if (deferred := defer_change_to_gtids(self.relay.state, config)) is config:
             return
-        if config == self._relay.state.source_config:
-            await propose_and_wait_until_applied(self._node, Command(source_config=deferred))
+        if config == self.relay.state.source_config:
+            await propose_and_wait_until_applied(self.node, Command(source_config=deferred))
         await _wait_for_restart_with_new_config()
 
     def _close_or_hand_off_connection(self, connection: SourceConnection) -> None:
@@ -491,8 +473,8 @@ class ReplicationSessionRunner:
         has_semi_sync = acknowledger is not None and acknowledger.has_semi_sync_headers
         # After a loss of Raft leadership, keep the semi-sync connection open until the new leader has connected, but
         # only on MySQL. MariaDB starts the new binlog dump only after the old one has ended.
-        is_mysql = self._relay.state.flavor != MARIADB
-        if has_semi_sync and is_mysql and not self._node.leadership.is_ready:
+        is_mysql = self.relay.state.flavor != MARIADB
+        if has_semi_sync and is_mysql and not self.node.leadership.is_ready:
             self.handoff.start_connection_handoff(connection)
         else:
             connection.close()
@@ -501,7 +483,7 @@ class ReplicationSessionRunner:
         """Return whether the next binlog dump will start at the relay's last stored transaction, so that the source
         sends it again and the two copies can be compared.
         """
-        state = self._relay.state
+        state = self.relay.state
         if state.accepted_gap or self.retry.starts_new_binlog_series or self.retry.resume_by_gtid_set:
             return False
         return state.get_replication_resume_position().last_transaction is not None
@@ -512,7 +494,7 @@ class ReplicationSessionRunner:
         """Register as a replica at the examined server (COM_REGISTER_SLAVE), and record in the Raft log that this
         server is the source.
         """
-        info, identity = examined.report.info, self._identity
+        info, identity = examined.report.info, self.identity
         assert info is not None
         host, port = identity.reported(info.address)
         server_id, server_uuid = self._identity_at_source(config)
@@ -521,20 +503,20 @@ class ReplicationSessionRunner:
         # COM_REGISTER_SLAVE hangs while a GRANT or similar statement waits for semi-sync. A spare connection is used in
         # just that situation, so skip the registration on it; `SourceSettingsWatcher` registers later.
         if not connection.is_spare:
-            with trio.move_on_after(REGISTER_REPLICA_SECONDS_MAX if self._spare.is_ready else math.inf):
+            with trio.move_on_after(REGISTER_REPLICA_SECONDS_MAX if self.spare.is_ready else math.inf):
                 await self._prepare_for_pauses(config, connection, info)
                 await connection.register(server_id=server_id, host=host, port=port, is_for_dump=True)
             if connection.registered is None:
                 raise SourceBusyError(f"{info.address}: no answer to the relay's registration")
-        await self._records.record_server_as_source(
+        await self.records.record_server_as_source(
             examined.relay_source_state, examined.report, examined.source_decision
         )
         self.retry.has_lost_place = False
         known = examined.relay_source_state
-        await self._records.learn_copies(info.copies)
-        await self._records.waive(find_gtids_to_waive(known, info), harmless=known.own_transactions.harmless)
-        await self._records.record_waiver_time(known, info)
-        self._inquiry.binlog_size = info.max_binlog_size
+        await self.records.learn_copies(info.copies)
+        await self.records.waive(find_gtids_to_waive(known, info), harmless=known.own_transactions.harmless)
+        await self.records.record_waiver_time(known, info)
+        self.inquiry.binlog_size = info.max_binlog_size
         if examined.source_decision.action == "change":
             _log.warning(
                 "the source's address now leads to a different server, which becomes the source", source=info.address
@@ -547,7 +529,7 @@ class ReplicationSessionRunner:
         """
         if self.pull_facts().is_awaited:
             return
-        await connection.allow_long_pauses(self._gate.choose_longest_pause(info.binlog_retention_seconds))
+        await connection.allow_long_pauses(self.gate.choose_longest_pause(info.binlog_retention_seconds))
         if config.semi_sync and info.has_semi_sync and info.semi_sync:
             self._first_poll = await connection.pulse()
             self.hangs.begin(self.address, self._first_poll.semi_sync)
@@ -558,7 +540,7 @@ class ReplicationSessionRunner:
         """
         if config.trial:
             return 1 << 30 | int(config.trial[:7], 16), config.trial
-        return self._identity.server_id_of(config), self._identity.server_uuid_of(config)
+        return self.identity.server_id_of(config), self.identity.server_uuid_of(config)
 
     def _recheck_source_decision(
         self, login: SourceLoginParameters, examined: ServerExamination, context: SourceDecisionContext
@@ -571,11 +553,11 @@ class ReplicationSessionRunner:
         """
         if (
             examined.relay_source_state.is_empty
-            or self._inquiry.required_gtids() == examined.relay_source_state.required_gtids
+            or self.inquiry.required_gtids() == examined.relay_source_state.required_gtids
         ):
             return
         known = replace(
-            self._inquiry.collect_relay_source_state(login),
+            self.inquiry.collect_relay_source_state(login),
             choice=examined.relay_source_state.choice,
             source=examined.relay_source_state.source,
         )
@@ -587,17 +569,17 @@ class ReplicationSessionRunner:
         """Write a Raft log entry that announces a new replication connection to the source, and return the connection's
         session number once this node has applied the entry.
         """
-        known = self._relay.state.source
-        plan = plan_replication_session(self._relay.state, config, info, new_epoch=self.retry.starts_new_binlog_series)
+        known = self.relay.state.source
+        plan = plan_replication_session(self.relay.state, config, info, new_epoch=self.retry.starts_new_binlog_series)
         kept = settings_for_next_connection(known)
         kept |= get_measure_of(info, known).to_variables()
-        kept |= build_restored_variable(known, self._relay.state.executed, info.applied)
+        kept |= build_restored_variable(known, self.relay.state.executed, info.applied)
         kept |= get_stored_filters(info, known)
         is_same_server = known is not None and known.source_uuid == info.server_uuid.lower()
         kept |= inherit_secure_transport(info.variables, known, is_same_server=is_same_server)
         # If an operator has just selected this server as the source, discard the stored information about the previous
         # source's replication group, and use this server's group instead.
-        choice = self._records.choice(config)
+        choice = self.records.choice(config)
         is_named = choice.is_new and choice.reason in {REASON_NAMED_BY_OPERATOR, REASON_FAILOVER}
         replaces_group = info.group is not None and is_named
         chosen = build_group_role_variable(
@@ -607,9 +589,9 @@ class ReplicationSessionRunner:
             address=info.address,
         )
         proposed = ReceiverSession(
-            channel=self._relay.state.channel,
-            member_id=self._node.member_id,
-            term=self._node.leadership.term,
+            channel=self.relay.state.channel,
+            member_id=self.node.member_id,
+            term=self.node.leadership.term,
             epoch=plan.epoch,
             source_uuid=info.server_uuid.lower(),
             source_id=info.server_id,
@@ -626,14 +608,14 @@ class ReplicationSessionRunner:
             mode=config.mode or GTID_MODE,
             gtid_mode=info.gtid_mode.upper(),
         )
-        proposed.is_encrypted = is_encrypted and self._records.lowest_version() >= MIN_VERSION_FOR_ENCRYPTED_SESSIONS
-        session = await propose_and_wait_until_applied(self._node, Command(receiver_session=proposed))
-        state = self._relay.state
+        proposed.is_encrypted = is_encrypted and self.records.lowest_version() >= MIN_VERSION_FOR_ENCRYPTED_SESSIONS
+        session = await propose_and_wait_until_applied(self.node, Command(receiver_session=proposed))
+        state = self.relay.state
         if state.session != session:
             raise ReplicationSessionEndedError(
                 "the Raft log refused to start a new replication session with the source"
             )
-        self._inquiry.encrypted_term = proposed.term if is_encrypted else None
+        self.inquiry.encrypted_term = proposed.term if is_encrypted else None
         self.retry.starts_new_binlog_series = False
         return session
 
@@ -646,10 +628,10 @@ class ReplicationSessionRunner:
         first_file: str | None,
         past: AnonymousPart,
     ) -> None:
-        point = self._relay.state.get_replication_resume_position()
+        point = self.relay.state.get_replication_resume_position()
         assert point.session == session
         assert self._server is not None
-        changing = ChangeToGtidsTask(node=self._node, relay=self._relay, session=session)
+        changing = ChangeToGtidsTask(node=self.node, relay=self.relay, session=session)
         # With semi-sync the questions could hang behind a commit that waits for this dump.
         if config.awaits_gtids and not config.semi_sync and await changing.ask(connection):
             await _wait_for_restart_with_new_config()
@@ -658,7 +640,7 @@ class ReplicationSessionRunner:
             point = to_gtid_resume_point(point)
         elif point.by_position and (stuck := self._stuck_at) and stuck.spoils_only_comparison:
             point = replace(point, dump_position=point.position, last_transaction=None)
-        due = None if point.gtid_mode else find_next_range(self._relay.state)
+        due = None if point.gtid_mode else find_next_range(self.relay.state)
         if due is not None:
             point, first_file = resume_point_for_range(point, due), due.file_name
         point = clamp_resume_point_to_4gib(point, info.version, info.flavor)
@@ -667,10 +649,10 @@ class ReplicationSessionRunner:
             point, first_file = (resume_point_for_header_only_dump(point), self.retry.headerless_file_name)
         stream = TimestampedIngestStream(
             point,
-            clock=self._clock,
+            clock=self.clock,
             clock_difference=self._facts.clock_difference,
             first_rotate_has_crc=info.checksum != "NONE",
-            batch_bytes=self._batch_bytes,
+            batch_bytes=self.batch_bytes,
             is_numbered=not config.compression,
             head_only=head_only,
         )
@@ -702,34 +684,34 @@ class ReplicationSessionRunner:
             file=point.file_name or first_file,
             position=point.dump_position,
         )
-        columns = ColumnWatch(self._relay, self._records.update_source_choice, semi_sync=config.semi_sync)
-        watches_columns = columns.is_needed and self._records.lowest_version() >= MIN_VERSION_FOR_READER_STOPS
+        columns = ColumnWatch(self.relay, self.records.update_source_choice, semi_sync=config.semi_sync)
+        watches_columns = columns.is_needed and self.records.lowest_version() >= MIN_VERSION_FOR_READER_STOPS
         self._pump = BinlogDumpReader(
             connection,
             stream,
-            node=self._node,
-            relay=self._relay,
+            node=self.node,
+            relay=self.relay,
             session=session,
             semi_sync=config.semi_sync,
-            is_full=self._is_full,
-            gate=self._gate,
+            is_full=self.is_full,
+            gate=self.gate,
             columns=columns if watches_columns else None,
-            full_wait_seconds=self._full_wait_seconds,
-            batch_interval=self._batch_interval,
+            full_wait_seconds=self.full_wait_seconds,
+            batch_interval=self.batch_interval,
             going_on=self._report_progress,
-            counts=self._metrics,
+            counts=self.counts,
         )
         self._record_semi_sync_state(is_on=info.semi_sync)
         acknowledger = self._pump.acknowledger
         keeper = CommitSafetyRecorder(
-            self._records, config, facts=self.get_session_snapshot, clock=self._clock, is_on=info.semi_sync
+            self.records, config, facts=self.get_session_snapshot, clock=self.clock, is_on=info.semi_sync
         )
         watch = SourceSettingsWatcher(
             partial(self._open_polling_connection, config, info),
             monitor=self._server,
-            inquiry=self._inquiry,
-            node=self._node,
-            relay=self._relay,
+            inquiry=self.inquiry,
+            node=self.node,
+            relay=self.relay,
             session=session,
             info=info,
             changed=self._record_source_settings,
@@ -738,8 +720,8 @@ class ReplicationSessionRunner:
             follow=lambda group: self._switch_group_member_if_needed(config, group),
             identity=(server_id, server_uuid),
             registered=connection.registered,
-            gate=self._gate,
-            reported=lambda: self._identity.reported(info.address),
+            gate=self.gate,
+            reported=lambda: self.identity.reported(info.address),
         )
         try:
             pull = partial(race, self._pump.run, watch.run)
@@ -748,7 +730,7 @@ class ReplicationSessionRunner:
                 await _wait_for_restart_with_new_config()
             await pull()
         except LOST_FILE_ERRORS as error:
-            if not (point.gtid_mode or self._relay.state.is_empty):
+            if not (point.gtid_mode or self.relay.state.is_empty):
                 raise PlaceLostError(str(error)) from error
             if not point.gtid_mode:
                 raise MissingTransactionsError(
@@ -762,7 +744,7 @@ class ReplicationSessionRunner:
         except PurgedTransactionsError as error:
             if info.waived_gtids is not None:
                 # The source is a relay, and may have waived these transactions since this session began.
-                now = await self._inquiry.info(SourceLoginParameters(config=config, address=info.address))
+                now = await self.inquiry.info(SourceLoginParameters(config=config, address=info.address))
                 if now.waived_gtids and now.waived_gtids != info.waived_gtids:
                     raise ReplicationSessionEndedError(
                         "the relay that is the source has waived transactions"
@@ -770,14 +752,14 @@ class ReplicationSessionRunner:
             raise
         except UNREADABLE_EVENT_ERRORS as error:
             if isinstance(error, ChecksumMismatchError):
-                self._metrics.checksum_mismatches.inc()
+                self.counts.checksum_mismatches.inc()
             if self._pump.quiet_at is not None:
                 # This dump has read the whole binary log, so an earlier failure was a passing one.
                 self.retry.unreadable = None
-            event = locate_failure(error, point, stream.next_event_place, self._relay.state.visible.place)
+            event = locate_failure(error, point, stream.next_event_place, self.relay.state.visible.place)
             raise self.retry.record_unreadable(event, has_gtids=point.gtid_mode) from None
         except (AnonymousTransactionError, *GTID_MODE_REFUSALS) as error:
-            event = locate_failure(error, point, stream.next_event_place, self._relay.state.visible.place)
+            event = locate_failure(error, point, stream.next_event_place, self.relay.state.visible.place)
             if config.mode == FILE_POSITION_MODE and event.spoils_only_comparison:
                 self.retry.unreadable = event
                 raise ReplicationSessionEndedError(
@@ -785,29 +767,29 @@ class ReplicationSessionRunner:
                 ) from error
             if not isinstance(error, AnonymousTransactionError):
                 raise
-            if self._relay.state.is_empty or config.mode == FILE_POSITION_MODE:
+            if self.relay.state.is_empty or config.mode == FILE_POSITION_MODE:
                 raise
             # The source has written a transaction without a GTID, which the relay cannot store. Record that as a
             # divergence now, because no trace of it remains once the source purges the binlog file.
             raise SourceHistoryDivergedError(
                 differing(info, DivergenceKind.WITHOUT_GTIDS, GtidSet()),
-                is_managed=judge_source_hosting(self._relay.state).is_managed,
+                is_managed=judge_source_hosting(self.relay.state).is_managed,
             ) from error
 
     @property
     def _stuck_at(self) -> UnreadableEvent | None:
         """The unreadable event since which the relay has stored nothing, if any."""
         event = self.retry.unreadable
-        return event if event is not None and event.log_end == self._relay.state.visible.place else None
+        return event if event is not None and event.log_end == self.relay.state.visible.place else None
 
     def _report_progress(self) -> None:
         """Report that events arrive, unless they may only lead up to a known damage again."""
         if not (self._stuck_at and self._pump and self._pump.stream.has_partial_input):
-            self._going_on()
+            self.going_on()
 
     async def _open_polling_connection(self, config: SourceConfig, info: SourceInfo) -> SourceConnection:
         """Open a second connection, for polling, to the same server from which the relay is replicating."""
-        return (await self._inquiry.reach(SourceLoginParameters(config=config, address=info.address), info))[0]
+        return (await self.inquiry.reach(SourceLoginParameters(config=config, address=info.address), info))[0]
 
     async def _process_semi_sync_poll(
         self, config: SourceConfig, info: SourceInfo, keeper: CommitSafetyRecorder, poll: SourcePollResult
@@ -822,8 +804,8 @@ class ReplicationSessionRunner:
             if config.semi_sync and not poll.read_only:
                 counter, now = poll.semi_sync.unacknowledged, trio.current_time()
                 if lapse := self.lapses.record_counter_reading(self.address, info.server_uuid, counter, now):
-                    _log.warning(str(lapse), **self._named)
-            choice = self._records.choice(config)
+                    _log.warning(str(lapse), **self.named)
+            choice = self.records.choice(config)
             is_kept = should_keep_semi_sync_settings(
                 choice, is_read_only=poll.read_only, is_enabled=poll.semi_sync.is_enabled
             )
@@ -831,7 +813,7 @@ class ReplicationSessionRunner:
                 choice = copy_with_next_revision(choice)
                 choice.ClearField("semi_sync")
                 choice.semi_sync.update(poll.semi_sync.settings)
-                await self._records.store_source_choice(choice)
+                await self.records.store_source_choice(choice)
         await keeper.record_latest_poll()
 
     async def _switch_group_member_if_needed(self, config: SourceConfig, group: ReplicationGroup | None) -> None:
@@ -841,7 +823,7 @@ class ReplicationSessionRunner:
         before = self.following.problem
         await self.following.switch_member_if_role_differs(config, group)
         if self.following.problem and not before:
-            _log.warning(self.following.problem, source=self.address, **self._named)
+            _log.warning(self.following.problem, source=self.address, **self.named)
 
     def _record_semi_sync_state(self, *, is_on: bool) -> None:
         if self._pump is not None and self._pump.acknowledger is not None:
@@ -851,14 +833,14 @@ class ReplicationSessionRunner:
         """Store the source's latest `max_binlog_size`, semi-sync state, binlog retention and clock, and log any new
         warning about its settings.
         """
-        self._inquiry.remember_max_binlog_size(reported.variables)
+        self.inquiry.remember_max_binlog_size(reported.variables)
         self._record_semi_sync_state(is_on=reported.semi_sync)
-        warnings, config = source_setting_warnings(reported), self._relay.state.source_config
+        warnings, config = source_setting_warnings(reported), self.relay.state.source_config
         if config is not None and config.awaits_gtids:
             warnings = (*warnings, AWAITING_GTIDS_TEXT)
         if warnings != self._facts.warnings:
             for warning in warnings:
-                _log.warning(warning, source=self.address, **self._named)
+                _log.warning(warning, source=self.address, **self.named)
         self._facts = replace(
             self._facts,
             warnings=warnings,

@@ -4,7 +4,7 @@ is throttled so that it does not delay semi-sync commits.
 
 import json
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -48,33 +48,25 @@ class StagedDataFileCopy:
     needs_trim: bool
 
 
+@dataclass(eq=False)
 class Download:
     """One attempt to download the data files of another member, which has the id `donor_id` and the name `donor`.
 
     `token` identifies this attempt to that member, and must differ from the tokens of earlier attempts.
     """
 
-    def __init__(
-        self,
-        donor_id: int,
-        donor: str,
-        *,
-        token: int,
-        transport: Transport,
-        runner: ThreadRunner,
-        round_trip_seconds: float,
-        chunk_bytes: int,
-    ) -> None:
-        self._donor_id = donor_id
-        self._donor = donor
-        self._token = token
-        self._transport = transport
-        self._runner = runner
-        self._round_trip_seconds = round_trip_seconds
-        self._chunk_bytes = chunk_bytes
-        self._began = self._report_at = trio.current_time()
-        self._fetched = 0
-        self.progress: CopyData | None = None
+    donor_id: int
+    donor: str
+    _: KW_ONLY
+    token: int
+    transport: Transport
+    runner: ThreadRunner
+    round_trip_seconds: float
+    chunk_bytes: int
+    _began: float = field(default_factory=trio.current_time, init=False)
+    _report_at: float = field(default_factory=trio.current_time, init=False)
+    _fetched: int = field(default=0, init=False)
+    progress: CopyData | None = field(default=None, init=False)
 
     async def run(self, data_dir: Path, store: RaftLogStore, keys: LogEncryptionKeyring | None) -> StagedDataFileCopy:
         """Ask the peer for the list of its data files, and download the files into the staging directory.
@@ -85,21 +77,21 @@ class Download:
         offer = CopyManifest.decode(await self._call_donor(calls.OFFER_FILES_RPC_METHOD, FILE_OFFER_RPC_SECONDS_MAX))
         damaged = None
         try:
-            staging = await self._runner(partial(Staging, data_dir, offer, store, keys=keys))
+            staging = await self.runner(partial(Staging, data_dir, offer, store, keys=keys))
             try:
                 needs_trim = staging.needs_trim
                 if not needs_trim:
                     await self._download_files(staging)
             finally:
                 with trio.CancelScope(shield=True):
-                    await self._runner(staging.close)
+                    await self.runner(staging.close)
         except DamagedCopyError as error:
             damaged = error.index
             raise
         finally:
             with suppress(TransportError, StaleCopyManifestError, UnusableDonorError):
                 await self._call_donor(calls.RELEASE_FILES_RPC_METHOD, RELEASE_FILES_RPC_SECONDS_MAX, damaged=damaged)
-        return StagedDataFileCopy(offered_files=offer, donor=self._donor, needs_trim=needs_trim)
+        return StagedDataFileCopy(offered_files=offer, donor=self.donor, needs_trim=needs_trim)
 
     async def _download_files(self, staging: Staging) -> None:
         self._began = trio.current_time()
@@ -109,8 +101,8 @@ class Download:
             reads = FileRangePrefetcher(
                 nursery,
                 self._fetch_file_range,
-                round_trip_seconds=self._round_trip_seconds,
-                chunk_bytes=self._chunk_bytes,
+                round_trip_seconds=self.round_trip_seconds,
+                chunk_bytes=self.chunk_bytes,
             )
             try:
                 await self._write_fetched_ranges_to_staging(staging, reads)
@@ -122,17 +114,17 @@ class Download:
             raise failure
 
     async def _write_fetched_ranges_to_staging(self, staging: Staging, reads: FileRangePrefetcher) -> None:
-        while (wanted := await self._runner(staging.next_range_to_fetch)) is not None:
+        while (wanted := await self.runner(staging.next_range_to_fetch)) is not None:
             # Update the download progress before reading, because an earlier attempt may already have fetched a part of
             # this file.
             self._report_download_progress(staging)
             reads.set_ranges_to_fetch(
-                [wanted, *await self._runner(staging.list_files_to_prefetch, UNWRITTEN_CHUNKS_MAX)]
+                [wanted, *await self.runner(staging.list_files_to_prefetch, UNWRITTEN_CHUNKS_MAX)]
             )
             offset, end = wanted.offset, wanted.offset + wanted.length
             while offset < end:
                 data = await reads.wait_for_next_bytes()
-                await self._runner(staging.write, wanted.name, offset, data)
+                await self.runner(staging.write, wanted.name, offset, data)
                 offset += len(data)
                 self._fetched += len(data)
                 self._report_download_progress(staging)
@@ -151,14 +143,14 @@ class Download:
         left = None
         if self._fetched:
             left = round(max(0, total - done) * (now - self._began) / self._fetched)
-        self.progress = CopyData(donor=self._donor, done_bytes=done, total_bytes=total, seconds_left=left)
+        self.progress = CopyData(donor=self.donor, done_bytes=done, total_bytes=total, seconds_left=left)
         if now >= self._report_at and self._fetched:
             self._report_at = now + PROGRESS_LOG_INTERVAL_SECONDS
-            _log.info(describe_copy_progress(self._donor, done, total, left))
+            _log.info(describe_copy_progress(self.donor, done, total, left))
 
     async def _call_donor(self, method: str, seconds: float, **fields: object) -> bytes:
-        body = json.dumps({"token": self._token, **fields}).encode()
-        reply = await self._transport.call(self._donor_id, method, body, seconds, repeatable=True)
+        body = json.dumps({"token": self.token, **fields}).encode()
+        reply = await self.transport.call(self.donor_id, method, body, seconds, repeatable=True)
         match reply.status:
             case 200:
                 return reply.body

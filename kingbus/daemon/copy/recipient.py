@@ -8,7 +8,7 @@ import json
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import fields
+from dataclasses import KW_ONLY, dataclass, field, fields
 from pathlib import Path
 from typing import Final
 
@@ -59,6 +59,7 @@ the member replays the Raft log.
 """
 
 
+@dataclass(eq=False)
 class Recipient:
     """Decides when this member is so far behind that it copies a peer's data files instead of replaying the Raft log,
     and chooses that peer.
@@ -66,33 +67,20 @@ class Recipient:
     With `needs_index`, the member needs a new index database, and copies even if replaying would be cheaper.
     """
 
-    def __init__(
-        self,
-        data_dir: Path,
-        *,
-        node: RaftDriver,
-        transport: Transport,
-        store: RaftLogStore,
-        runner: ThreadRunner,
-        keys: LogEncryptionKeyring | None = None,
-        needs_index: bool = False,
-        entries_min: int = ENTRIES_BEHIND_FOR_FILE_COPY_MIN,
-        chunk_bytes: int = calls.FILE_COPY_BUSY_READ_BYTES_MAX,
-    ) -> None:
-        self._data_dir = data_dir
-        self._node = node
-        self._gate = node.gate
-        self._transport = transport
-        self._store = store
-        self._keys = keys
-        self._runner = runner
-        self._needs_index = needs_index
-        self._entries_min = entries_min
-        self._chunk_bytes = chunk_bytes
-        self._token = 0
-        self._round_trips: dict[int, float] = {}
-        self._download: Download | None = None
-        self._may_have_staged = True
+    data_dir: Path
+    _: KW_ONLY
+    node: RaftDriver
+    transport: Transport
+    store: RaftLogStore
+    runner: ThreadRunner
+    keys: LogEncryptionKeyring | None = None
+    needs_index: bool = False
+    entries_min: int = ENTRIES_BEHIND_FOR_FILE_COPY_MIN
+    chunk_bytes: int = calls.FILE_COPY_BUSY_READ_BYTES_MAX
+    _token: int = field(default=0, init=False)
+    _round_trips: dict[int, float] = field(default_factory=dict, init=False)
+    _download: Download | None = field(default=None, init=False)
+    _may_have_staged: bool = field(default=True, init=False)
 
     def download_progress(self) -> CopyData | None:
         """Return the progress of the download of a peer's data files, or None if no download is running."""
@@ -105,35 +93,35 @@ class Recipient:
         The caller must close the node to install the files. On a member that keeps up, this method never returns.
         """
         again = ExponentialBackoff(COPY_RETRY_SECONDS_MIN, COPY_RETRY_SECONDS_MAX)
-        self._gate.entries_min = self._entries_min
+        self.node.gate.entries_min = self.entries_min
         while True:
             while not self._is_far_behind_leader():
                 again.reset()
-                self._gate.entries_min = self._entries_min
-                if self._node.lag.now().has_caught_up:
+                self.node.gate.entries_min = self.entries_min
+                if self.node.lag.now().has_caught_up:
                     await self._discard_staged_files()
                 with trio.move_on_at(next_aligned_wakeup_time(RAFT_LAG_POLL_SECONDS)):
-                    await self._gate.declined.wait_for_notification()
+                    await self.node.gate.declined.wait_for_notification()
             staged = None
             try:
                 staged = await self._download_from_any_donor()
             finally:
                 if staged is None:
-                    self._gate.entries_min, self._download = 0, None
+                    self.node.gate.entries_min, self._download = 0, None
             if staged is not None:
                 return staged
             await self._discard_staged_files()
             await trio.sleep(again.next_delay())
 
     def _is_far_behind_leader(self) -> bool:
-        status = self._node.status()
-        committed = max(status.committed, self._gate.committed)
-        return self._needs_index or committed - status.applied >= self._entries_min
+        status = self.node.status()
+        committed = max(status.committed, self.node.gate.committed)
+        return self.needs_index or committed - status.applied >= self.entries_min
 
     async def _discard_staged_files(self) -> None:
         if self._may_have_staged:
             self._may_have_staged = False
-            await self._runner(remove_staged_copy, self._data_dir)
+            await self.runner(remove_staged_copy, self.data_dir)
 
     async def _download_from_any_donor(self) -> StagedDataFileCopy | None:
         """Download another member's data files, trying one suitable peer after another. Return None if no peer can
@@ -163,7 +151,7 @@ class Recipient:
                         setbacks[donor_id] += 1
                 await trio.sleep(DOWNLOAD_RETRY_SECONDS)
                 continue
-            leader_id = self._node.status().leader_id
+            leader_id = self.node.status().leader_id
             if not leader_id:
                 # Keep waiting for a peer whose files can be copied. The timeout restarts because, without a leader,
                 # this member could not catch up through Raft either.
@@ -184,17 +172,17 @@ class Recipient:
         A leader first tries to transfer its leadership. If the transfer fails, the leader may download only if it
         cannot propose entries yet, and so is not receiving binlogs from a source.
         """
-        if self._node.role == "leader":
+        if self.node.role == "leader":
             with trio.move_on_after(DONOR_SEARCH_SECONDS_MAX), suppress(KingbusError):
-                await self._node.handover.transfer(None)
-        return not self._node.leadership.is_ready
+                await self.node.handover.transfer(None)
+        return not self.node.leadership.is_ready
 
     def _worthwhile_donor_ids(self, peers: dict[int, DonorStatus]) -> list[int]:
-        applied, entries_min = self._node.applied, self._entries_min
+        applied, entries_min = self.node.applied, self.entries_min
         return [
             each
             for each in rank_donors(peers, self._round_trips, entries_min=entries_min)
-            if self._needs_index
+            if self.needs_index
             or is_file_copy_cheaper_than_replay(peers[each], applied=applied, entries_min=entries_min)
         ]
 
@@ -206,7 +194,7 @@ class Recipient:
         outdated.
         """
         self._round_trips = {}
-        found = await self._fetch_donor_statuses(self._transport.peer_names())
+        found = await self._fetch_donor_statuses(self.transport.peer_names())
         if self._worthwhile_donor_ids(found):
             for _ in range(ROUND_TRIP_SAMPLES - 1):
                 found = await self._fetch_donor_statuses(found)
@@ -216,7 +204,7 @@ class Recipient:
         async def ask(member_id: int) -> DonorStatus | None:
             with suppress(TransportError):
                 began = trio.current_time()
-                reply = await self._transport.call(
+                reply = await self.transport.call(
                     member_id, calls.DONOR_STATUS_RPC_METHOD, b"", DONOR_STATUS_CALL_SECONDS_MAX, repeatable=True
                 )
                 took = trio.current_time() - began
@@ -231,16 +219,16 @@ class Recipient:
     async def _download_files_from_donor(self, donor_id: int) -> StagedDataFileCopy:
         self._token += 1
         self._may_have_staged = True
-        self._gate.entries_min = self._entries_min
+        self.node.gate.entries_min = self.entries_min
         self._download = Download(
             donor_id,
-            self._transport.peer_names().get(donor_id, f"{donor_id:x}"),
+            self.transport.peer_names().get(donor_id, f"{donor_id:x}"),
             token=self._token,
-            transport=self._transport,
-            runner=self._runner,
+            transport=self.transport,
+            runner=self.runner,
             round_trip_seconds=self._round_trips[donor_id],
-            chunk_bytes=self._chunk_bytes,
+            chunk_bytes=self.chunk_bytes,
         )
-        with self._gate.pause_applying_during_copy():
-            await self._runner(remove_damaged_databases, self._data_dir)
-            return await self._download.run(self._data_dir, self._store, self._keys)
+        with self.node.gate.pause_applying_during_copy():
+            await self.runner(remove_damaged_databases, self.data_dir)
+            return await self._download.run(self.data_dir, self.store, self.keys)

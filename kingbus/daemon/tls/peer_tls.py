@@ -9,7 +9,7 @@ This module must not depend on how the key arrives.
 import ssl
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from hashlib import sha256
@@ -61,6 +61,7 @@ def certificate_identity(stored: StoredIdentity) -> MemberCertificateIdentity:
     )
 
 
+@dataclass(eq=False)
 class PeerTlsConnector:
     """Opens and accepts the TLS connections between cluster members. `identity` goes into this node's certificate, and
     is None for a node that is not a member yet.
@@ -70,32 +71,20 @@ class PeerTlsConnector:
     do not use TLS. With `trusts_only_own_user`, other users of the machine are never members without a certificate.
     """
 
-    def __init__(
-        self,
-        identity: MemberCertificateIdentity | None,
-        *,
-        secret: Callable[[], ClusterKeyring | None] = lambda: None,
-        trust: Callable[[], TrustedAuthorities | None] = lambda: None,
-        seen: TrustedAuthorities | None = None,
-        is_required: Callable[[], bool] = lambda: False,
-        newcomers: Callable[[], Collection[int]] = frozenset,
-        is_plain: bool = False,
-        trusts_only_own_user: bool = False,
-        files: PeerCertificateFiles | None = None,
-    ) -> None:
-        self._identity = identity
-        self._secret = secret
-        self._is_required = is_required
-        self._newcomers = newcomers
-        self._is_plain = is_plain
-        self._trusts_only_own_user = trusts_only_own_user
-        self._files = files
-        self._trust = trust
-        self.seen = seen
-        """Newer certificate authorities learned from a peer's certificate, after a key rotation that this node has
-        missed. They are used until this node's Raft log catches up.
-        """
-        self._made: _PeerTlsContexts | None = None
+    identity: MemberCertificateIdentity | None
+    _: KW_ONLY
+    secret: Callable[[], ClusterKeyring | None] = lambda: None
+    trust: Callable[[], TrustedAuthorities | None] = lambda: None
+    seen: TrustedAuthorities | None = None
+    """Newer certificate authorities learned from a peer's certificate, after a key rotation that this node has
+    missed. They are used until this node's Raft log catches up.
+    """
+    is_required: Callable[[], bool] = lambda: False
+    newcomers: Callable[[], Collection[int]] = frozenset
+    is_plain: bool = False
+    trusts_only_own_user: bool = False
+    files: PeerCertificateFiles | None = None
+    _made: _PeerTlsContexts | None = field(default=None, init=False)
 
     async def dial(self, url: str, *, timeout_seconds: float, ssl_context: ssl.SSLContext | None = None) -> Connection:
         """Open a connection to the member at `url`, over TLS if possible.
@@ -103,16 +92,16 @@ class PeerTlsConnector:
         While certificates are not yet required, fall back to an unencrypted connection if the member's version does not
         support TLS.
         """
-        if ssl_context is not None or self._is_plain:
+        if ssl_context is not None or self.is_plain:
             return await dial(url, timeout_seconds=timeout_seconds, ssl_context=ssl_context)
-        contexts, is_required = self._contexts(), self._is_required()
+        contexts, is_required = self._contexts(), self.is_required()
         if is_required and contexts.trust is not None:
             try:
                 connection = await dial(
                     url,
                     timeout_seconds=timeout_seconds,
                     ssl_context=contexts.verifying_client_context,
-                    names_host=self._files is not None,
+                    names_host=self.files is not None,
                 )
             except TlsError as error:
                 if error.is_silent or not await self._probe_newer_authority(url, timeout_seconds):
@@ -141,7 +130,7 @@ class PeerTlsConnector:
         """
         if not await begins_with_tls(stream):
             return Connection(stream)
-        if self._is_plain:
+        if self.is_plain:
             raise TlsError("a TLS client connected to the plain peer port", is_silent=True)
         connection = await accept_tls(stream, self._contexts().server)
         self._adopt_newer_authority(connection.certificate)
@@ -155,11 +144,11 @@ class PeerTlsConnector:
             return judge_identity(
                 hello, verdict, MemberCertificateIdentity.from_certificate(connection.certificate), cluster
             )
-        if self._trusts_only_own_user and verdict.is_member and not connection.is_from_own_user():
+        if self.trusts_only_own_user and verdict.is_member and not connection.is_from_own_user():
             return Verdict(code=Refusal.CERTIFICATE, reason=_OTHER_USER_REASON)
-        if not self._is_required():
+        if not self.is_required():
             return verdict
-        return judge_unproven(hello, verdict, is_encrypted=connection.is_encrypted, newcomers=self._newcomers())
+        return judge_unproven(hello, verdict, is_encrypted=connection.is_encrypted, newcomers=self.newcomers())
 
     def prove(self, connection: Connection) -> peer_pb2.MemberProof | None:
         """Return a signature of the cluster's certificate authority which proves that the certificate from
@@ -168,8 +157,8 @@ class PeerTlsConnector:
         Return None unless the client is itself a member. Anybody who had both the proof and the certificate's private
         key could pose as this member.
         """
-        trust, identity = self._current_authorities(), self._identity
-        if self._files is None or trust is None or identity is None or not connection.certificate:
+        trust, identity = self._current_authorities(), self.identity
+        if self.files is None or trust is None or identity is None or not connection.certificate:
             return None
         client = MemberCertificateIdentity.from_certificate(connection.certificate)
         if client is None or client.role != MEMBER_ORGANIZATIONAL_UNIT:
@@ -177,7 +166,7 @@ class PeerTlsConnector:
         return peer_pb2.MemberProof(
             cluster_id=identity.cluster_id,
             member_id=identity.member_id,
-            signature=trust.authority.sign_certificate_ownership(identity, self._files.pair.value.fingerprint),
+            signature=trust.authority.sign_certificate_ownership(identity, self.files.pair.value.fingerprint),
         )
 
     async def refresh(self) -> None:
@@ -185,7 +174,7 @@ class PeerTlsConnector:
 
         Renewal cannot wait for the next connection, because connections between members may last for months.
         """
-        if self._files is not None and await self._files.refresh():
+        if self.files is not None and await self.files.refresh():
             self._made = None
         if self._made is not None:
             self._contexts()
@@ -197,11 +186,11 @@ class PeerTlsConnector:
         made = self._made
         if made is not None and made.trust is not None:
             yield CertificateState(certificate_purpose="peer", expires=made.certificate_expiry)
-        if self._files is not None:
-            yield from self._files.states()
+        if self.files is not None:
+            yield from self.files.states()
 
     def _current_authorities(self) -> TrustedAuthorities | None:
-        trust, secret = self._trust(), self._secret()
+        trust, secret = self.trust(), self.secret()
         if trust is None and secret is not None:
             trust = TrustedAuthorities.from_key_announcement(secret, None)
         if trust is not None and self.seen is not None and trust.is_older_than(self.seen):
@@ -240,7 +229,7 @@ class PeerTlsConnector:
         trust, now = self._current_authorities(), datetime.now(UTC)
         made = self._made
         if made is None or made.trust != trust or made.is_renewal_due(now):
-            self._made = made = _PeerTlsContexts.issue_certificate_and_build(self._identity, trust, now, self._files)
+            self._made = made = _PeerTlsContexts.issue_certificate_and_build(self.identity, trust, now, self.files)
         return made
 
 

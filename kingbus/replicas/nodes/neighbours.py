@@ -96,6 +96,7 @@ class NodeReplicasReport:
         )
 
 
+@dataclass(eq=False, kw_only=True)
 class ReplicaLocationTracker:
     """Tracks which replicas are connected to each relay node and which nodes are closing their MySQL listeners, by
     exchanging reports with the other nodes.
@@ -105,33 +106,24 @@ class ReplicaLocationTracker:
     reachable nodes, and `has_fault` returns whether this node cannot store new transactions.
     """
 
-    def __init__(
-        self,
-        *,
-        transport: MemberRpcClient,
-        member_id: int,
-        listeners: Callable[[], Mapping[int, ReplicaListener]],
-        connected: Callable[[], Collection[int]],
-        has_fault: Callable[[], bool] = bool,
-    ) -> None:
-        self._transport = transport
-        self._member_id = member_id
-        self._listeners = listeners
-        self._connected = connected
-        self._has_fault = has_fault
-        self._stuck_until = float("-inf")
-        self._leaving: set[int] = set()
-        self._drained_until = float("-inf")
-        self._heard: dict[int, NodeReplicasReport] = {}
-        self._sent: dict[int, bytes] = {}
-        self._changed = trio.Event()
+    transport: MemberRpcClient
+    member_id: int
+    listeners: Callable[[], Mapping[int, ReplicaListener]]
+    connected: Callable[[], Collection[int]]
+    has_fault: Callable[[], bool] = bool
+    _stuck_until: float = field(default=float("-inf"), init=False)
+    _leaving: set[int] = field(default_factory=set, init=False)
+    _drained_until: float = field(default=float("-inf"), init=False)
+    _heard: dict[int, NodeReplicasReport] = field(default_factory=dict, init=False)
+    _sent: dict[int, bytes] = field(default_factory=dict, init=False)
+    _changed: trio.Event = field(default_factory=trio.Event, init=False)
 
     def replicas(self, member: int, channel: int) -> Sequence[str] | None:
         """Return the identifiers of the replicas that read the replication `channel` from the relay node `member`, or
         None if that node has not reported its replicas.
         """
-        if member == self._member_id:
-            listener = self._listeners().get(channel)
+        if member == self.member_id:
+            listener = self.listeners().get(channel)
             return listener.attached_replica_ids() if listener is not None else ()
         report = self._heard.get(member)
         return None if report is None else report.replicas.get(channel, ())
@@ -140,7 +132,7 @@ class ReplicaLocationTracker:
         """Return whether the relay node `member` is about to stop serving replicas of the replication `channel`, so
         that they should move to other nodes.
         """
-        if member == self._member_id:
+        if member == self.member_id:
             return channel in self._list_local_closing_channels()
         report = self._heard.get(member)
         return report is not None and channel in report.leaving
@@ -149,20 +141,20 @@ class ReplicaLocationTracker:
         """Return whether the relay node `member` is unable to store new transactions, or was within the last
         STORAGE_FAULT_HOLD_SECONDS.
         """
-        if member == self._member_id:
+        if member == self.member_id:
             return trio.current_time() < self._stuck_until
         report = self._heard.get(member)
         return report is not None and report.cannot_store_transactions
 
     def _build_own_report(self) -> NodeReplicasReport:
-        replicas = {channel: each.attached_replica_ids() for channel, each in self._listeners().items()}
+        replicas = {channel: each.attached_replica_ids() for channel, each in self.listeners().items()}
         return NodeReplicasReport(
-            replicas, self._list_local_closing_channels(), self.has_recent_storage_fault(self._member_id)
+            replicas, self._list_local_closing_channels(), self.has_recent_storage_fault(self.member_id)
         )
 
     def _list_local_closing_channels(self) -> Collection[int]:
         is_drained = trio.current_time() < self._drained_until
-        return self._leaving | set(self._listeners()) if is_drained else frozenset(self._leaving)
+        return self._leaving | set(self.listeners()) if is_drained else frozenset(self._leaving)
 
     async def run(self) -> None:
         """Report every change of this node's connected replicas and health to the other relay nodes, until
@@ -177,9 +169,9 @@ class ReplicaLocationTracker:
         async with trio.open_nursery() as nursery:
             while True:
                 self._changed = trio.Event()
-                if self._has_fault():
+                if self.has_fault():
                     self._stuck_until = trio.current_time() + STORAGE_FAULT_HOLD_SECONDS
-                body, connected = self._build_own_report().encode(), set(self._connected())
+                body, connected = self._build_own_report().encode(), set(self.connected())
                 for known in (self._heard, self._sent):
                     for member in known.keys() - connected:
                         del known[member]
@@ -192,7 +184,7 @@ class ReplicaLocationTracker:
 
     async def _send_report(self, member: int, body: bytes) -> None:
         try:
-            reply = await self._transport.call(member, REPLICA_REPORT_RPC_METHOD, body, timeout=RPC_TIMEOUT_SECONDS)
+            reply = await self.transport.call(member, REPLICA_REPORT_RPC_METHOD, body, timeout=RPC_TIMEOUT_SECONDS)
             # The reply contains the other node's list of replicas. Use it only if that node has not yet sent a report
             # itself, because the reply could be older than such a report.
             if reply.status == 200 and member not in self._heard:
@@ -235,12 +227,12 @@ class ReplicaLocationTracker:
 
         An unreachable node is skipped, and a failed call is only logged.
         """
-        if member == self._member_id:
+        if member == self.member_id:
             await self.handle_drain_rpc(member, b"")
-        elif member in self._connected():
+        elif member in self.connected():
             seconds = REPLICA_DRAIN_SECONDS_MAX + RPC_TIMEOUT_SECONDS
             try:
-                await self._transport.call(member, DRAIN_RPC_METHOD, timeout=seconds)
+                await self.transport.call(member, DRAIN_RPC_METHOD, timeout=seconds)
             except KingbusError as error:
                 _log.info(
                     "could not ask a member that is being removed to move its replicas to other nodes",
@@ -253,7 +245,7 @@ class ReplicaLocationTracker:
         wait briefly until they have moved.
         """
         self._drained_until = trio.current_time() + REPLICA_DRAIN_SECONDS_MAX + DRAINED_BEFORE_REMOVAL_SECONDS_MAX
-        await self._wait_until_replicas_leave(self._listeners())
+        await self._wait_until_replicas_leave(self.listeners())
         self._drained_until = trio.current_time() + DRAINED_BEFORE_REMOVAL_SECONDS_MAX
         return b""
 
@@ -270,7 +262,7 @@ class ReplicaLocationTracker:
             await trio.sleep(REPLICA_DRAIN_POLL_SECONDS)
 
     def _has_movable_replicas(self, channels: Collection[int]) -> bool:
-        listeners = [each for channel, each in self._listeners().items() if channel in channels]
+        listeners = [each for channel, each in self.listeners().items() if channel in channels]
         return any(each.has_movable_replicas() and each.other_node_accepts_replicas() for each in listeners)
 
     def cancel_leaving_announcement(self, channel: int) -> None:

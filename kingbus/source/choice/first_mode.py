@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import closing, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 
 import trio
@@ -29,33 +29,25 @@ from kingbus.state.contents import copy_protobuf_message
 _log = log.get_logger("receiver")
 
 
+@dataclass(eq=False, kw_only=True)
 class FirstModeChooser:
     """Settles the mode of one channel. `lock` is held by whoever changes the source's settings."""
 
-    def __init__(
-        self,
-        *,
-        node: ProposingRaftNode,
-        relay: ChannelBinlogReader,
-        inquiry: SourceExaminer,
-        reserve: Callable[[], int],
-        lock: trio.Lock,
-    ) -> None:
-        self._node = node
-        self._relay = relay
-        self._inquiry = inquiry
-        self._reserve = reserve
-        self._lock = lock
+    node: ProposingRaftNode
+    relay: ChannelBinlogReader
+    inquiry: SourceExaminer
+    reserve: Callable[[], int]
+    lock: trio.Lock
 
     async def store_choice(self, config: SourceConfig, info: SourceInfo) -> None:
         """Store `config` with the mode and the start for this server, unless somebody has changed it meanwhile."""
-        chosen, why = keep_mode_of_log(self._relay.state, config), "The relay has files already."
+        chosen, why = keep_mode_of_log(self.relay.state, config), "The relay has files already."
         if chosen.mode == AUTO_MODE:
             chosen, why = await self._choose(config, info)
-        async with self._lock:
-            if self._relay.state.source_config == config:
+        async with self.lock:
+            if self.relay.state.source_config == config:
                 _log.info("mode chosen", mode=chosen.mode, start_from=chosen.start_from[:500], reason=why)
-                await propose_and_wait_until_applied(self._node, Command(source_config=chosen))
+                await propose_and_wait_until_applied(self.node, Command(source_config=chosen))
 
     async def _choose(self, config: SourceConfig, info: SourceInfo) -> tuple[SourceConfig, str]:
         chosen = copy_protobuf_message(config)
@@ -68,8 +60,8 @@ class FirstModeChooser:
             )
         if chosen.start_from:
             return chosen, "The start is configured."
-        server = _RelayLogin(self._inquiry, SourceLoginParameters(config=config, address=info.address))
-        find = partial(_find_start, server, info, self._reserve(), by_gtid=chosen.mode == GTID_MODE)
+        server = _RelayLogin(self.inquiry, SourceLoginParameters(config=config, address=info.address))
+        find = partial(_find_start, server, info, self.reserve(), by_gtid=chosen.mode == GTID_MODE)
         chosen.start_from, why = await trio.to_thread.run_sync(find, abandon_on_cancel=True)
         return chosen, why
 

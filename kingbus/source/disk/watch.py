@@ -87,32 +87,24 @@ class _Watched:
         return self.verdict is DiskVerdict.UNKNOWN or is_late
 
 
+@dataclass(eq=False, kw_only=True)
 class SourceDiskWatch:
     """Keeps the verdict on the source's disk. The leader runs `run`."""
 
-    def __init__(
-        self,
-        *,
-        relay: ChannelBinlogReader,
-        records: SourceChoiceStore,
-        inquiry: SourceExaminer,
-        monitor: SourceMonitor,
-        link: Callable[[], ReplicationConnectionState],
-    ) -> None:
-        self._relay = relay
-        self._records = records
-        self._inquiry = inquiry
-        self._monitor = monitor
-        self._link = link
-        self._now = _Watched()
-        self._replaced = ""
-        self._judging: trio.CancelScope | None = None
-        self._refused_until = 0.0
+    relay: ChannelBinlogReader
+    records: SourceChoiceStore
+    inquiry: SourceExaminer
+    monitor: SourceMonitor
+    link: Callable[[], ReplicationConnectionState]
+    _now: _Watched = field(default_factory=_Watched, init=False)
+    _replaced: str = field(default="", init=False)
+    _judging: trio.CancelScope | None = field(default=None, init=False)
+    _refused_until: float = field(default=0.0, init=False)
 
     @property
     def hung_source(self) -> str:
         """The address of a source whose disk hangs, until the promotion that replaces it has ended; otherwise ""."""
-        now, choice = self._now, self._relay.state.choice
+        now, choice = self._now, self.relay.state.choice
         hung = now.address if now.verdict is DiskVerdict.HANGS else self._replaced
         if not hung or choice is None:
             return ""
@@ -125,7 +117,7 @@ class SourceDiskWatch:
         now, address = self._now, self._address()
         if not address or address != now.address:
             return
-        is_blocked = trio.current_time() >= now.blocked_at + DOUBT_SECONDS and self._link().is_running
+        is_blocked = trio.current_time() >= now.blocked_at + DOUBT_SECONDS and self.link().is_running
         if self.hung_source == address:
             yield Problem(
                 code=ProblemCode.COMMITS_WAIT,
@@ -166,12 +158,12 @@ class SourceDiskWatch:
 
     def _address(self) -> str:
         """Return the address to watch, or "" if the receiver is stopped or the source is down."""
-        state = self._relay.state
+        state = self.relay.state
         is_started = state.source_config is not None and state.source_config.started
-        return state.choice.address if state.choice and is_started and self._inquiry.down_since is None else ""
+        return state.choice.address if state.choice and is_started and self.inquiry.down_since is None else ""
 
     def _log_end(self) -> tuple[str, int]:
-        files = self._relay.state.files
+        files = self.relay.state.files
         return (files[-1].name, files[-1].end_position) if files else ("", 0)
 
     def _take_session_polls(self) -> None:
@@ -180,13 +172,13 @@ class SourceDiskWatch:
             self._acquit()
             self._now = _Watched(address=address, polled_at=trio.current_time() if address else math.inf)
         now = self._now
-        before, now.polls = now.polls, self._monitor.get_address_monitor(address).polls if address else ()
+        before, now.polls = now.polls, self.monitor.get_address_monitor(address).polls if address else ()
         for poll in now.polls:
             if not any(poll is each for each in before):
                 now.polled_at = trio.current_time()
                 self._record(poll)
                 is_awaited = now.waits.is_awaited or bool(self._unwritten(poll))
-                self._monitor.get_address_monitor(address).is_disk_awaited = is_awaited
+                self.monitor.get_address_monitor(address).is_disk_awaited = is_awaited
 
     def _record(self, poll: SourcePollResult) -> None:
         now, semi_sync = self._now, poll.semi_sync
@@ -210,13 +202,13 @@ class SourceDiskWatch:
             self._acquit()
 
     def _unwritten(self, poll: SourcePollResult) -> GtidSet:
-        state = self._relay.state
+        state = self.relay.state
         if state.source is None or state.source.mode == FILE_POSITION_MODE or poll.read_only:
             return GtidSet()
         # MariaDB also names a transaction that is committed, and that the relay has merely not fetched.
         committed, (file, size) = poll.disk and poll.disk.committed_until, self._log_end()
         is_behind = committed and (committed[0] != file or committed[1] > size)
-        if (poll.semi_sync and poll.semi_sync.waiting) or (is_behind and not self._link().has_recent_idle_heartbeat):
+        if (poll.semi_sync and poll.semi_sync.waiting) or (is_behind and not self.link().has_recent_idle_heartbeat):
             return GtidSet()
         return select_gtids_written_by(state.source.source_uuid, poll.logging).subtract(state.executed)
 
@@ -230,10 +222,10 @@ class SourceDiskWatch:
 
         Otherwise its first write would be the promotion, and its successor would only then begin to count.
         """
-        choice = self._relay.state.choice
+        choice = self.relay.state.choice
         if choice is not None and get_unfinished_promotion(choice) is None:
             with trio.move_on_after(DISK_HANG_SECONDS), suppress(KingbusError):
-                await self._records.store_source_choice(copy_with_next_revision(choice))
+                await self.records.store_source_choice(copy_with_next_revision(choice))
 
     async def _judge(self, now: _Watched, scope: trio.CancelScope) -> None:
         """Follow one wait for the disk. Any progress cancels `scope`."""
@@ -246,7 +238,7 @@ class SourceDiskWatch:
                 is_stuck = now.waits.innodb_seconds >= DISK_HANG_SECONDS
                 is_excused = not is_stuck and await self._is_binlog_idle()
                 last = await self._measure(_RECHECK_SECONDS if first is Unmeasured.BLOCKED else _FIRST_DUMP_SECONDS)
-                has_sent_all = self._link().has_recent_idle_heartbeat
+                has_sent_all = self.link().has_recent_idle_heartbeat
                 verdict = judge_growth(first, last, is_innodb_stuck=is_stuck, has_sent_all=has_sent_all)
                 if is_excused or verdict is DiskVerdict.WORKS:
                     now.waits.restart()
@@ -302,7 +294,7 @@ class SourceDiskWatch:
                     await trio.sleep(_LOGIN_PAUSE_SECONDS if self._is_overdue() else 0)
                 except trio.TooSlowError:
                     self._note_blocked()
-                    if self._relay.state.flavor == MARIADB:
+                    if self.relay.state.flavor == MARIADB:
                         with suppress(KingbusError, trio.TooSlowError):
                             await self._follow_stuck_commit(self._now)
                     await trio.sleep(_LOGIN_PAUSE_SECONDS)
@@ -315,7 +307,7 @@ class SourceDiskWatch:
 
     def _note_blocked(self) -> None:
         now = self._now
-        if not (self._link().is_running and self._is_overdue()):
+        if not (self.link().is_running and self._is_overdue()):
             return
         if now.log_end != self._log_end():
             now.waits.restart()
@@ -324,14 +316,14 @@ class SourceDiskWatch:
         now.blocked_at = min(now.blocked_at, trio.current_time())
 
     def _is_overdue(self) -> bool:
-        now, config, link = self._now, self._relay.state.source_config, self._link()
+        now, config, link = self._now, self.relay.state.source_config, self.link()
         is_hopeless = link.has_fatal_error or link.is_login_or_privilege_refused
         patience = _POLL_OVERDUE_SECONDS if link.is_running else _SESSION_OVERDUE_SECONDS
-        if self._monitor.get_address_monitor(now.address).is_polled_lightly:
+        if self.monitor.get_address_monitor(now.address).is_polled_lightly:
             patience += LIGHT_POLL_SECONDS
         if config is None or is_hopeless or trio.current_time() < now.polled_at + patience:
             return False
-        if not self._inquiry.budget_at(now.address).allows_poll:
+        if not self.inquiry.budget_at(now.address).allows_poll:
             return False
         return config.semi_sync or now.seconds > 0 or bool(now.polls) or now.blocked_at < math.inf
 
@@ -381,18 +373,18 @@ class SourceDiskWatch:
 
     async def _log_in(self) -> SourceConnection:
         """Log in at the source, if need be on the connection that a full server reserves."""
-        config, choice, address = self._relay.state.source_config, self._relay.state.choice, self._now.address
-        is_rejected = self._monitor.get_address_monitor(address).login_retry_state.is_password_rejected
+        config, choice, address = self.relay.state.source_config, self.relay.state.choice, self._now.address
+        is_rejected = self.monitor.get_address_monitor(address).login_retry_state.is_password_rejected
         if config is None or choice is None or is_rejected or trio.current_time() < self._refused_until:
             raise SourceRefusedError(f"{address}: another refused login could lock the account")
         login = SourceLoginParameters(config=config, address=address, is_for_dump=True)
         with own_delay.move_on_after(max(_LOGIN_SECONDS, config.connect_timeout)):
             try:
-                connection = await self._inquiry.connect(login)
+                connection = await self.inquiry.connect(login)
             except SourceRefusedError:
                 self._refused_until = trio.current_time() + _REFUSED_PAUSE_SECONDS
                 raise
-            _, info = await self._inquiry.ask(SourceLoginParameters(config=config, address=address), connection)
+            _, info = await self.inquiry.ask(SourceLoginParameters(config=config, address=address), connection)
             if info.server_uuid.lower() == choice.server_uuid:
                 return connection
             connection.close()

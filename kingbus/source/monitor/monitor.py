@@ -7,7 +7,7 @@ module `decision` decides whether to switch.
 
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import trio
@@ -92,40 +92,28 @@ class ReplicationConnectionState:
     """See `SourceDiskWatch.hung_source`."""
 
 
+@dataclass(eq=False, kw_only=True)
 class SourceMonitor:
     """Polls the source and the other known database servers of one replication channel, to detect failures and
     promotions. The leader runs `run` while replication is started.
+
+    `link` returns the state of the replication connection. `changed` is called when the relay has selected another
+    source. While `is_full` reports that the relay's disk quota is used up, a lack of new events is not blamed on
+    any server.
     """
 
-    def __init__(
-        self,
-        *,
-        relay: ChannelBinlogReader,
-        inquiry: SourceExaminer,
-        records: SourceChoiceStore,
-        link: Callable[[], ReplicationConnectionState],
-        is_full: Callable[[], bool],
-        changed: Callable[[], None],
-        pace: PollIntervals,
-    ) -> None:
-        """Create the monitor that polls the source and the other database servers of one replication channel.
-
-        `link` returns the state of the replication connection. `changed` is called when the relay has selected another
-        source. While `is_full` reports that the relay's disk quota is used up, a lack of new events is not blamed on
-        any server.
-        """
-        self._relay = relay
-        self._inquiry = inquiry
-        self._records = records
-        self._link = link
-        self._is_full = is_full
-        self._changed = changed
-        self._pace = pace
-        self._woken = BroadcastNotification()
-        self._config: SourceConfig | None = None
-        self._monitors: dict[str, ServerAddressPollState] = {}
-        self._examined: tuple[float, ReceiverSession | None] | None = None
-        """When the source was last examined, and its stored settings then. None if something has happened since."""
+    relay: ChannelBinlogReader
+    inquiry: SourceExaminer
+    records: SourceChoiceStore
+    link: Callable[[], ReplicationConnectionState]
+    is_full: Callable[[], bool]
+    changed: Callable[[], None]
+    pace: PollIntervals
+    _woken: BroadcastNotification = field(default_factory=BroadcastNotification, init=False)
+    _config: SourceConfig | None = field(default=None, init=False)
+    _monitors: dict[str, ServerAddressPollState] = field(default_factory=dict, init=False)
+    _examined: tuple[float, ReceiverSession | None] | None = field(default=None, init=False)
+    """When the source was last examined, and its stored settings then. None if something has happened since."""
 
     def get_address_monitor(self, address: str) -> ServerAddressPollState:
         """Return the `ServerAddressPollState` that holds the login and poll results for one database server's address,
@@ -134,14 +122,14 @@ class SourceMonitor:
         if address not in self._monitors:
             self._monitors[address] = ServerAddressPollState(
                 address,
-                stored=lambda: self._relay.state.source_config,
+                stored=lambda: self.relay.state.source_config,
                 changed=self.trigger_immediate_polls,
-                refused_seconds=self._pace.refused,
+                refused_seconds=self.pace.refused,
             )
         return self._monitors[address]
 
     def _current_source_monitor(self, config: SourceConfig) -> ServerAddressPollState:
-        return self.get_address_monitor(self._records.choice(config).address)
+        return self.get_address_monitor(self.records.choice(config).address)
 
     def _polls_of_other_servers(self) -> list[ServerExamination]:
         """Return the latest poll result of each database server other than the relay's current source."""
@@ -173,21 +161,18 @@ class SourceMonitor:
         """Return the health of the relay's source: `working`, `doubtful` (failing, briefly silent or unexpectedly
         read-only), `demoted` (now a replica) or `lost` (unreachable for long).
         """
-        link, choice = self._link(), self._records.choice(config)
-        if (
-            link.unanswered_attempts >= UNANSWERED_CONNECT_ATTEMPTS_MAX
-            or link.source_silence_seconds >= self._pace.lost
-        ):
+        link, choice = self.link(), self.records.choice(config)
+        if link.unanswered_attempts >= UNANSWERED_CONNECT_ATTEMPTS_MAX or link.source_silence_seconds >= self.pace.lost:
             return "lost"
         seen = self.get_address_monitor(choice.address).source
         info = seen.report.info if seen is not None else None
-        is_member = bool(list_stored_group_members(config, self._relay.state.source))
+        is_member = bool(list_stored_group_members(config, self.relay.state.source))
         has_led = not choice.is_replica and not is_member
         is_loop = seen is not None and seen.source_decision.code == SourceDecisionCode.LOOP
         if is_loop or (has_led and info is not None and info.replication == "running"):
             return "demoted"
         is_failing = not link.is_running and seen is not None and not seen.source_decision.allows_replication
-        if link.failures or is_failing or link.source_silence_seconds >= self._pace.doubtful_after_seconds:
+        if link.failures or is_failing or link.source_silence_seconds >= self.pace.doubtful_after_seconds:
             return "doubtful"
         should_lead = not is_member and (has_led or choice.reason == REASON_FAILOVER)
         return "doubtful" if link.read_only and should_lead else "working"
@@ -205,30 +190,28 @@ class SourceMonitor:
             if seen.source_decision.is_divergence:
                 yield build_divergence_problem(seen.report.address, seen.source_decision)
             elif found := _find_former_source_stall_problem(seen):
-                is_managed = judge_source_hosting(self._relay.state).is_managed
+                is_managed = judge_source_hosting(self.relay.state).is_managed
                 yield replace(found, action="", advice="") if is_managed else found
         # During a promotion the source is expected to be read-only, and the unfinished promotion is already reported,
         # so do not report the read-only source too.
-        if get_unfinished_promotion(self._records.choice(config)) is None:
+        if get_unfinished_promotion(self.records.choice(config)) is None:
             yield from self._iter_source_demotion_problems(config)
         chosen = self._current_source_monitor(config)
-        if self._link().is_running and (
-            refusal := chosen.login_retry_state.build_refused_login_problem(chosen.address)
-        ):
+        if self.link().is_running and (refusal := chosen.login_retry_state.build_refused_login_problem(chosen.address)):
             yield refusal
 
     def _iter_source_demotion_problems(self, config: SourceConfig) -> Iterator[Problem]:
-        link, choice = self._link(), self._records.choice(config)
+        link, choice = self.link(), self.records.choice(config)
         chosen = self.get_address_monitor(choice.address)
         seen = chosen.source
-        if not link.is_running or list_stored_group_members(config, self._relay.state.source):
+        if not link.is_running or list_stored_group_members(config, self.relay.state.source):
             return
         info = seen.report.info if seen is not None else None
         is_attached = seen is not None and seen.report.replicates_from_relay
         is_fed = info is not None and info.replication == "running" and not is_attached
         is_loop = seen is not None and seen.source_decision.code == SourceDecisionCode.LOOP
         promote, elsewhere = format_promotion_command(choice.address), "kingbus source candidates"
-        may_be_retired = config.mode == FILE_POSITION_MODE or judge_source_hosting(self._relay.state).is_managed
+        may_be_retired = config.mode == FILE_POSITION_MODE or judge_source_hosting(self.relay.state).is_managed
         # An operator who leaves the provider has switched to a replica of the relay, which is theirs to promote.
         if config.mode == FILE_POSITION_MODE or (may_be_retired and not is_attached):
             promote = "make it the primary, by its provider's switch or by hand"
@@ -257,7 +240,7 @@ class SourceMonitor:
         elif link.read_only and info is not None and _has_replication_stopped(info, chosen):
             start = f"at the source: START {replica_keyword(info)}"
             quoted = f"at the source: `START {replica_keyword(info)}`"
-            if judge_source_hosting(self._relay.state).is_managed:
+            if judge_source_hosting(self.relay.state).is_managed:
                 start = quoted = ProblemCode.NOT_REPLICATING.kind.remedies[-1].action
             yield Problem(
                 code=ProblemCode.NOT_REPLICATING,
@@ -290,26 +273,26 @@ class SourceMonitor:
                         if address not in watched:
                             watched.add(address)
                             nursery.start_soon(self._poll_address_repeatedly, config, address, watched)
-                    await self._sleep_until_woken(self._pace.other_servers_seconds)
+                    await self._sleep_until_woken(self.pace.other_servers_seconds)
         finally:
             self._config = None
             self.discard_all_poll_results()
 
     def _list_addresses_to_poll(self, config: SourceConfig) -> list[str]:
-        chosen = self._records.choice(config).address
-        return list(dict.fromkeys([chosen, *candidate_source_addresses(config, self._relay.state.source)]))
+        chosen = self.records.choice(config).address
+        return list(dict.fromkeys([chosen, *candidate_source_addresses(config, self.relay.state.source)]))
 
     async def _sleep_until_woken(self, seconds: float) -> None:
         with trio.move_on_after(seconds):
             await self._woken.wait_for_notification()
 
     async def _poll_address_repeatedly(self, config: SourceConfig, address: str, watched: set[str]) -> None:
-        pace = self._pace
+        pace = self.pace
         # Wait before the first poll of this server, so that the relay's replication connection can log in first.
         await self._sleep_until_woken(pace.unhealthy_source_seconds)
         while address in self._list_addresses_to_poll(config):
-            await self._inquiry.budget_at(address).wait_for_turn(logs_in=True)
-            choice = self._records.choice(config)
+            await self.inquiry.budget_at(address).wait_for_turn(logs_in=True)
+            choice = self.records.choice(config)
             if self._is_poll_due(config, choice, address) and not await self._glance_at_source(config, choice, address):
                 try:
                     is_refused = (await self._poll_server(config, choice, address)).code == SourceDecisionCode.REFUSED
@@ -333,19 +316,19 @@ class SourceMonitor:
 
     def _is_poll_due(self, config: SourceConfig, choice: SourceChoice, address: str) -> bool:
         is_working = self.assess_source_health(config) == "working"
-        if self._is_full():
+        if self.is_full():
             return False
         chosen, monitor = (self.get_address_monitor(choice.address), self.get_address_monitor(address))
         is_early = trio.current_time() < monitor.login_retry_state.next_retry_time
         if monitor is chosen:
             # Poll the source only while replication is running. A reconnect attempt shows the source's state anyway,
             # and the MySQL user may be limited to one connection.
-            return self._link().is_running and not is_early
+            return self.link().is_running and not is_early
         if is_working and chosen.login_retry_state.is_password_rejected and is_early:
             # The source has just rejected the stored password. Do not poll this other server, which would reject the
             # same password and might lock the account.
             return False
-        is_member = address in list_stored_group_members(config, self._relay.state.source)
+        is_member = address in list_stored_group_members(config, self.relay.state.source)
         if is_working and is_member:
             # While the source works, the other members of its replication group need no polling. Discard their results
             # from the source's last outage.
@@ -355,18 +338,18 @@ class SourceMonitor:
 
     async def _glance_at_source(self, config: SourceConfig, choice: SourceChoice, address: str) -> bool:
         """Only try a login at a source that is polled lightly. Return whether that makes an examination needless."""
-        monitor, state, now = self.get_address_monitor(address), self._relay.state, trio.current_time()
+        monitor, state, now = self.get_address_monitor(address), self.relay.state, trio.current_time()
         seen, check = monitor.source, monitor.login_retry_state
         if address != choice.address or seen is None or seen.report.info is None or self._examined is None:
             return False
         examined_at, settings = self._examined
-        is_fresh = now < examined_at + self._pace.unchanged_source_seconds and settings is state.source
+        is_fresh = now < examined_at + self.pace.unchanged_source_seconds and settings is state.source
         is_well = seen.source_decision.allows_replication and self.assess_source_health(config) == "working"
         if not (is_fresh and is_well and monitor.is_polled_lightly) or check.refusal or needs_close_polls(state):
             return False
         login, registers = SourceLoginParameters(config=config, address=address), now >= check.next_privilege_check_time
         try:
-            is_unchanged = await self._inquiry.is_unchanged(login, seen.report.info, registers=registers)
+            is_unchanged = await self.inquiry.is_unchanged(login, seen.report.info, registers=registers)
         except SourceRefusedError as error:
             # An examination would be refused too, and each refusal may count towards locking the account.
             monitor.record_login_refusal(check, error)
@@ -380,16 +363,16 @@ class SourceMonitor:
     async def _poll_server(self, config: SourceConfig, choice: SourceChoice, address: str) -> SourceDecision:
         monitor = self.get_address_monitor(address)
         if address == choice.address:
-            self._examined = trio.current_time(), self._relay.state.source
+            self._examined = trio.current_time(), self.relay.state.source
         check = monitor.login_retry_state
         registers = address == choice.address and trio.current_time() >= check.next_privilege_check_time
-        seen = await self._inquiry.examine(
+        seen = await self.inquiry.examine(
             SourceLoginParameters(config=config, address=address),
             lambda: self._build_decision_context(config, monitor),
             waits=False,
             registers=registers,
         )
-        now, decision, info = self._records.choice(config), seen.source_decision, seen.report.info
+        now, decision, info = self.records.choice(config), seen.source_decision, seen.report.info
         if (now.address, now.server_uuid) != (choice.address, choice.server_uuid):
             return decision
         monitor.record_login_result(check, seen, with_privilege=registers)
@@ -402,22 +385,22 @@ class SourceMonitor:
             self._record_other_server_poll(monitor, seen)
             await self._remember_purged_harmless_gtids(seen)
         if decision.differs is not None and (is_other or address != choice.address):
-            await self._records.record_divergence(decision.differs)
+            await self.records.record_divergence(decision.differs)
         if decision.allows_replication:
-            await self._records.record_server_as_source(seen.relay_source_state, seen.report, decision)
+            await self.records.record_server_as_source(seen.relay_source_state, seen.report, decision)
         if decision.action == "change":
             _log.warning("changing the source", source=address, because=decision.code.value)
-            self._changed()
+            self.changed()
         elif decision.code == SourceDecisionCode.OTHER_SERVER and is_other and address == choice.address:
             _log.warning("the source's address leads to another server, so connecting again", source=address)
-            self._changed()
+            self.changed()
         return decision
 
     async def _remember_purged_harmless_gtids(self, seen: ServerExamination) -> None:
         """Store what a former source's transactions were once it purges them, since no later leader can read them."""
         info, harmless = seen.report.info, seen.relay_source_state.own_transactions.harmless
         if info is not None and harmless and create_server_gtid_comparer(info).select_purged_gtids(harmless):
-            await self._records.remember_harmless_gtids(info.server_uuid, harmless)
+            await self.records.remember_harmless_gtids(info.server_uuid, harmless)
 
     def _record_other_server_poll(self, monitor: ServerAddressPollState, seen: ServerExamination) -> None:
         """Store the poll result of a database server other than the source, and note since when that server has had
@@ -428,9 +411,9 @@ class SourceMonitor:
             _log.warning(decision.text, code=decision.code.value)
         monitor.other = seen
         if info is not None:
-            monitor.record_locally_written_gtids(info, delay=self._pace.doubtful_after_seconds)
+            monitor.record_locally_written_gtids(info, delay=self.pace.doubtful_after_seconds)
         more = None
-        if info is not None and self._link().has_recent_idle_heartbeat:
+        if info is not None and self.link().has_recent_idle_heartbeat:
             known = seen.relay_source_state
             more = create_server_gtid_comparer(info).find_gtids_missing_at_relay(
                 known.executed.union(known.gtids_before_newest_file)
@@ -441,8 +424,8 @@ class SourceMonitor:
             if not (is_former or looks_like_primary(info, is_attached=seen.report.replicates_from_relay)):
                 # Ignore a replica's own errant transactions, which do not mean that it is ahead of the relay.
                 more = more.subtract(filter_gtids_originating_on_server(info, more))
-        has = self._relay.state.executed.count()
-        if not more or not (wants_replica_as_source(seen.relay_source_state) or self._link().read_only):
+        has = self.relay.state.executed.count()
+        if not more or not (wants_replica_as_source(seen.relay_source_state) or self.link().read_only):
             monitor.ahead_since = None
         elif monitor.ahead_since is None or monitor.ahead_since[1] != has:
             monitor.ahead_since = trio.current_time(), has
@@ -451,18 +434,18 @@ class SourceMonitor:
         health, source, former = (self.assess_source_health(config), self._current_source_monitor(config).source, None)
         if source is not None and health != "lost":
             report = source.report
-            info = report.info if self._link().is_running else None
+            info = report.info if self.link().is_running else None
             former = OldSourceReport(
                 address=report.address, info=info, is_replica_of_relay=report.replicates_from_relay
             )
         since, had = monitor.ahead_since or (0.0, -1)
-        is_long = trio.current_time() - since >= self._pace.doubtful_after_seconds
+        is_long = trio.current_time() - since >= self.pace.doubtful_after_seconds
         return SourceDecisionContext(
             health=health,
             # While replication is running, do not compare the source's transactions with the relay's again. That was
             # checked when replication started.
-            resumes_in_last_file=self._link().is_running,
-            is_stalled=is_long and had == self._relay.state.executed.count(),
+            resumes_in_last_file=self.link().is_running,
+            is_stalled=is_long and had == self.relay.state.executed.count(),
             gtids_written_while_watched=monitor.gtids_written_while_watched,
             former=former,
         )

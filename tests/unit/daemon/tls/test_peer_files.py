@@ -95,7 +95,7 @@ async def test_valid_host_certificate_alone_does_not_authenticate_a_cluster_memb
         await a.require()
         assert (await a.transport.call(b.id, "echo")).status == 200
         security = b.transport._security
-        security._identity = replace(security._identity, member_id=9)
+        security.identity = replace(security.identity, member_id=9)
         with pytest.raises(HelloRefusedError, match=f"member 9 answers there, not {b.id:x}"):
             await a.transport.call(b.id, "echo")
         b.secret = None

@@ -193,7 +193,7 @@ async def test_outgoing_peer_connection_fails_if_the_certificate_names_another_m
     """Whatever it says of itself, its certificate counts."""
     async with members(a=KEY, b=KEY) as (_, a, b):
         security = b.transport._security
-        security._identity, security._made = replace(security._identity, member_id=9), None
+        security.identity, security._made = replace(security.identity, member_id=9), None
         await a.require()
         with pytest.raises(HelloRefusedError, match=f"member 9 answers there, not {b.id:x}"):
             await a.transport.call(b.id, "anything")
@@ -280,7 +280,7 @@ async def test_expired_or_not_yet_valid_peer_certificate_is_refused(days, reason
     async with members(a=KEY, b=KEY) as (_, a, b):
         await a.require()
         then = datetime.now(UTC) + timedelta(days=days)
-        own = b.transport._security._identity
+        own = b.transport._security.identity
         made = peer_tls._PeerTlsContexts.issue_certificate_and_build(own, TrustedAuthorities(secret=KEY), then, None)
         b.transport._security._made = replace(made, is_renewal_due=lambda _now: False)
         with pytest.raises(PeerUnreachableError, match=reason):
@@ -310,7 +310,7 @@ async def test_on_loopback_another_user_is_no_member_without_a_certificate(monke
     """Neither before certificates are required, nor as a member that was just added."""
     async with members(a=KEY, b=None, c=KEY) as (_, a, b, c):
         a.transport.register("echo", echo, newcomers=True)
-        a.transport._security._trusts_only_own_user = True
+        a.transport._security.trusts_only_own_user = True
         assert (await b.transport.call(a.id, "echo")).status == 200
         monkeypatch.setattr("kingbus.net.socket_owner.find_client_user", lambda _: 54321)
         for is_required in (False, True):
