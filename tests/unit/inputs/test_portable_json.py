@@ -1,6 +1,7 @@
 """Which request bodies are refused as not portable."""
 
 import pytest
+
 from kingbus.inputs.portable_json import DEPTH_MAX, fault_of_body
 
 
