@@ -326,6 +326,9 @@ def hash_relay_state(state: RelayStateData) -> str:
     # Exclude the undo log of configuration changes (`list_changes`) from the state's hash, because healthy nodes may
     # have different entries in that log.
     record.ClearField("list_changes")
+    # A mark keeps the format version of the release that has applied it, so that differs between healthy nodes too.
+    if record.HasField("mark"):
+        record.mark.ClearField("version")
     whole = sha256(record.SerializeToString(deterministic=True))
     for row in state.files[:-1]:
         whole.update(state.packed_sets.get_file_row_hash(row))

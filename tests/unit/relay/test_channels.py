@@ -222,6 +222,19 @@ def test_purge_of_the_active_binlog_is_ignored_after_new_events_or_mid_transacti
     assert state.files[0].cut_position == position
 
 
+async def test_a_mark_that_an_earlier_release_saved_hashes_like_the_replayed_one() -> None:
+    """Otherwise `storage verify` and `cluster scrub` would report damage after an upgrade."""
+    _, quiet = quiet_and_busy()
+    cut(quiet, mark=True, description=description(quiet))
+    state = quiet.relay.state
+    replayed = state.digest()
+    assert state.mark is not None
+    state.mark.version = 4
+    assert state.digest() == replayed
+    state.mark.visible_position += 1
+    assert state.digest() != replayed
+
+
 async def test_partial_purge_of_the_active_binlog_keeps_events_after_the_purge_position() -> None:
     """Replicas that have what came before the mark continue in the file; others get error 1236."""
     node, quiet = quiet_and_busy()
