@@ -13,7 +13,7 @@ import httpx
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
 from kingbus.admin.api.client_routes import RouteMethods
 from kingbus.admin.api.client_tls import LOGIN_HINT, ClientTls, explained, is_about_certificate
-from kingbus.admin.api.codes import NO_SUCH_ROUTE, NODE_WAITING, UNKNOWN_FIELD
+from kingbus.admin.api.codes import NO_SUCH_ROUTE, NODE_WAITING, UNKNOWN_FIELD, WRONG_LOGIN
 from kingbus.admin.api.reply_dates import measure_clock_difference
 from kingbus.errors import KingbusError
 from kingbus.inputs.addresses import INVALID_HOST_MESSAGE
@@ -127,6 +127,12 @@ class _BearerToken(httpx.Auth):
                 if (yield sign(other)).status_code != httpx.codes.UNAUTHORIZED:
                     self._token.note_accepted(CLUSTER, other)
                     return
+
+
+def _names_account(request: httpx.Request) -> bool:
+    """Tell whether a request logs in with a name and a password."""
+    given = request.headers.get("authorization", "")
+    return given.startswith("Basic ") or ":" in given
 
 
 class AdminClient(RouteMethods):
@@ -281,6 +287,8 @@ class AdminClient(RouteMethods):
             code = str(content.get("code") or "")
             if isinstance(waiting := content.get("waiting"), dict):
                 raise NodeWaitingError(waiting, code=code)
+            if reply.status_code == 401 and not code and _names_account(reply.request):
+                code = WRONG_LOGIN  # A node of 0.9.0 omits this code.
             hint = content.get("hint") or (self._token_hint if reply.status_code == 401 else "")
             if not hint and code in {NO_SUCH_ROUTE, UNKNOWN_FIELD}:
                 hint = "if a member runs an older version of kingbus than this command, upgrade every member first"

@@ -157,13 +157,18 @@ def test_the_reason_for_a_recommended_setting_is_not_cut_from_its_hint():
 
 
 @pytest.mark.parametrize(
-    ("body", "outcome"),
+    ("body", "token", "outcome"),
     [
-        ({"message": NONSENSE, "code": "wrong-login"}, InterruptedError),
-        ({"message": NONSENSE}, AdminApiError),
+        ({"message": NONSENSE, "code": "wrong-login"}, "guard:password", InterruptedError),
+        pytest.param({"message": NONSENSE}, "guard:password", InterruptedError, id="0.9.0 sends no code"),
+        ({"message": NONSENSE}, "a-token-that-is-long-enough", AdminApiError),
     ],
 )
-def test_a_guard_waits_only_if_an_account_was_refused(body, outcome):
+def test_a_guard_waits_only_if_an_account_was_refused(body, token, outcome, tmp_path):
+    file = tmp_path / "token"
+    file.touch(0o600)
+    file.write_text(token)
+
     class Refusing(BaseHTTPRequestHandler):
         def do_GET(self):
             self.send_response(401)
@@ -178,7 +183,7 @@ def test_a_guard_waits_only_if_an_account_was_refused(body, outcome):
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         try:
             with pytest.raises(outcome):
-                _connect_when_relay_is_up(None, f"http://127.0.0.1:{server.server_port}", None, stop_at_the_wait)
+                _connect_when_relay_is_up(None, f"http://127.0.0.1:{server.server_port}", file, stop_at_the_wait)
         finally:
             server.shutdown()
 
