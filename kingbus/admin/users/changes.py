@@ -36,7 +36,7 @@ from kingbus.admin.common.operation import (
     LostReplyRetryRule,
     Route,
 )
-from kingbus.admin.common.proposals import propose
+from kingbus.admin.common.proposals import propose, require_command_version
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.users import capture
 from kingbus.admin.users.capture_checks import CaptureChecker
@@ -59,6 +59,7 @@ from kingbus.pb.command_pb2 import Command, ServerConfig, SourceAccount, User, U
 from kingbus.relay.relays import RelayStateMachine
 from kingbus.security.secrets import FORWARDING_PASSWORD_CIPHER_CONTEXT
 from kingbus.state.accounts import ANY_HOST, account_key, get_user_account_key
+from kingbus.state.command import MIN_VERSION_FOR_ACCEPTED_CASCADES
 from kingbus.state.contents import copy_protobuf_message
 from kingbus.state.relay_state import RelayState
 from kingbus.texts import format_shell_arguments
@@ -402,6 +403,8 @@ class UserOperations:
         """
         fields: dict[str, object] = {"tables": request.tables} if request.tables else {}
         if request.accept_cascades:
+            # A leader of 0.9.0 would only say that it does not know the field.
+            require_command_version(self.node, self.states()[""], MIN_VERSION_FOR_ACCEPTED_CASCADES)
             fields["accepts_cascades"] = True
         user = request.queries_as or stored.queries.user
         if request.queries_login == AWS_IAM_LOGIN:

@@ -104,6 +104,19 @@ async def test_an_option_of_the_newest_format_is_refused_until_all_members_suppo
     assert ("cdc" not in pair.shared.state.users) == is_refused
 
 
+async def test_an_option_of_the_newest_format_is_not_sent_to_a_leader_of_the_last_release(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """Such a leader would only say that it does not know a field."""
+    monkeypatch.delattr("kingbus.admin.users.changes.UserOperations._send_change_to_leader")
+    pair = Pair()
+    attributes = MemberAttributes(member_id=pair.n1.node.id, command_version=20)
+    await pair.n1.node.propose(encode_command(Command(member_attributes=attributes)))
+    body = {"name": "cdc", "role": "replication", "tables": "a.b", "accept_missing_tables": True}
+    answer = await Browser(pair.n2).ask("POST", "/users", json=body | {"accept_cascades": True})
+    assert answer.json()["code"] == "member-too-old"
+
+
 async def test_password_mistakenly_typed_in_the_user_name_is_never_stored_or_echoed() -> None:
     pair, browser = await with_cdc()
     typed, source = f"reader:{SECRET}", {"mysql_addr": "source.invalid:3306"}
