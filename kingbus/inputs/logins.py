@@ -13,7 +13,7 @@ _RDS_HOST_PATTERN: Final = re.compile(rf".+\.(?:({_REGION})\.rds|rds\.({_REGION}
 
 
 def encode_login(login: str) -> str:
-    """Return the stored form of a way to log in. That of a password is empty, so that older members accept it."""
+    """Return the stored form of a way to log in. That of a password is empty, as in entries from before tokens."""
     return "" if login == PASSWORD_LOGIN else login
 
 

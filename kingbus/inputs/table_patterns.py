@@ -389,9 +389,7 @@ def list_widening_patterns(before: Sequence[str], after: Sequence[str]) -> list[
 
 
 def has_wildcards_or_exclusions(texts: Iterable[str]) -> bool:
-    """Return whether any table pattern is an exclusion (`!`) or uses a wildcard other than `DB.*`.
-    kingbus releases before 0.5.0 support only `DB.TABLE` and `DB.*`.
-    """
+    """Return whether any table pattern is an exclusion (`!`) or uses a wildcard other than `DB.*`."""
     unquoted = (_BACKTICKED_NAME_REGEX.sub("q", text) for text in texts)
     return any(text.startswith("!") or "*" in text.removesuffix(".*") for text in unquoted)
 

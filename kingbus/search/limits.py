@@ -94,8 +94,7 @@ def format_relay_lag_warning(receiver: Mapping[str, Any], *, until: float | None
     """Return a warning for a binlog search if the relay may not yet have received all of the source's transactions up
     to the Unix time `until`, or else "".
 
-    `receiver` is the status of the leader's replication connection to the source. It has fewer keys if the leader runs
-    an earlier kingbus version.
+    `receiver` is the status of the leader's replication connection to the source.
     """
     complete, last = (_parse_unix_time(receiver.get(key)) for key in ("received_until", "last_received"))
     if not receiver["mysql_addr"] or (until is not None and until <= complete):

@@ -287,7 +287,6 @@ def _store_instance(choice: SourceChoice, entry: DatabaseInstance) -> None:
     stored = next((each for each in choice.instances if each.address == entry.address), None)
     wanted = InstanceEntry(**{name: getattr(entry, name) for name in _INSTANCE_ENTRY_FIELD_NAMES})
     if entry.priority == PROMOTION_PRIORITY_DEFAULT:
-        # Do not store a failover priority that equals the default, because nodes of version 0.4.0 do not know the field
-        # and could not store the server's entry.
+        # The default is stored as no priority, as in entries from before that field.
         wanted.ClearField("priority")
     (stored or choice.instances.add()).CopyFrom(wanted)

@@ -14,7 +14,7 @@ from kingbus.admin.common.operation import Route
 from kingbus.mysql.errors import MySQLError
 from kingbus.pb.command_pb2 import User
 from kingbus.replicas.proxy.source_access import SourceProxyConnector
-from kingbus.servers.errors import SourceAccountUnusableError
+from kingbus.servers.errors import ER_ACCESS_DENIED, SourceAccountUnusableError
 from kingbus.servers.wire.driver import ClientSessionOptions
 from kingbus.state.accounts import ANY_HOST
 from kingbus.state.relay_state import RelayState
@@ -25,7 +25,6 @@ LOGIN_RESULT_CACHE_SECONDS: Final = 5.0
 """How long the result of a test login to the source is cached, so that API callers cannot flood the source
 with logins.
 """
-_ER_ACCESS_DENIED: Final = 1045
 
 _ChannelAndAccount = tuple[str, QueryForwardingAccount]
 """One login to test: the name of a replication channel, and an account on that channel's source."""
@@ -103,7 +102,7 @@ class SourceLoginChecker:
                 access.require_current_source(), account, ClientSessionOptions(), SOURCE_TEST_LOGIN_SECONDS_MAX
             )
         except MySQLError as error:
-            result = "refused" if error.code == _ER_ACCESS_DENIED else "unchecked"
+            result = "refused" if error.code == ER_ACCESS_DENIED else "unchecked"
             return (
                 result,
                 str(error.__cause__ or error.message),

@@ -1,7 +1,7 @@
 """Saves the progress of promoting a replica to source in the cluster's Raft log, through the admin API, so that another
 process can finish or call off the promotion.
 
-If any cluster node runs a version without this feature, the progress is kept only in the running command.
+Until the relay has chosen a source, the progress is kept only in the running command.
 """
 
 from dataclasses import replace
