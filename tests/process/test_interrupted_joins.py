@@ -75,7 +75,7 @@ class Vanishing(BaseHTTPRequestHandler):
     def do_POST(self) -> None:
         self.rfile.read(int(self.headers["content-length"]))
         if self.path != "/members":
-            self.answer(404, {"message": "no such route"})
+            self.answer(409, {"message": "the members use no TLS"})
 
     def answer(self, status: int, content: object) -> None:
         self.send_response(status)
