@@ -18,6 +18,9 @@ from tests.support.scenes.semi_sync import held
 from tests.support.waiting import wait_for
 from tests.support.world import World
 
+_DROPPED_KEYS = {"GET /live": {".away", ".left_out", ".sources[].current_gtid", ".sources[].tls", ".warnings"}}
+"""The keys whose removal the changelog names."""
+
 
 def wait_for_check(run: Callable[..., subprocess.CompletedProcess[str]]) -> None:
     """Wait until `upgrade-check` says that any member can be stopped."""
@@ -138,7 +141,7 @@ class Upgrade:
             self._violated(f"no answer to compare from {failure}")
         for name, paths in before.paths.items():
             gone, hidden = lost(paths, after.paths[name]) if name in after.paths else (["all"], [])
-            if gone:
+            if gone := [each for each in gone if each not in _DROPPED_KEYS.get(name, ())]:
                 self._violated(f"{name} has lost {', '.join(gone)}")
             if hidden:
                 self._say(f"  not compared, since null or empty now: {name} {', '.join(hidden)}")
