@@ -9,6 +9,7 @@ determined.
 import math
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Final
 
 import trio
@@ -33,36 +34,28 @@ is written.
 _log = get_logger("archive")
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class BackupListArchiver:
     """Copies the list of registered database backups from the Raft log to the binlog archive.
 
     `has_former_key` is a blocking function that returns whether an archive object is still encrypted with an old key.
     """
 
-    def __init__(
-        self,
-        *,
-        log: ChannelBinlogReader,
-        store: Store,
-        runner: ThreadRunner,
-        leads: Callable[[], bool],
-        has_former_key: Callable[[str], bool] = lambda _: False,
-    ) -> None:
-        self._log = log
-        self._store = store
-        self._runner = runner
-        self._leads = leads
-        self._has_former_key = has_former_key
-        self._lock = trio.Lock()
-        self._written: BackupList | None = None
-        """The list of registered backups that the archive contained when it was last checked or written."""
-        self._compare_at = -math.inf
+    log: ChannelBinlogReader
+    store: Store
+    runner: ThreadRunner
+    leads: Callable[[], bool]
+    has_former_key: Callable[[str], bool] = lambda _: False
+    _lock: trio.Lock = field(default_factory=trio.Lock, init=False)
+    _written: BackupList | None = field(default=None, init=False)
+    """The list of registered backups that the archive contained when it was last checked or written."""
+    _compare_at: float = field(default=-math.inf, init=False)
 
     async def sync_list_if_due(self) -> None:
         """On the leader, update the archive's list of registered backups if the backups have changed. Also recheck the
         list at regular intervals, because a delayed write from a former leader may have left a stale list.
         """
-        if not self._leads():
+        if not self.leads():
             self._compare_at = -math.inf
         elif trio.current_time() >= self._compare_at or self._written != self._build_current_backup_list():
             await self.step()
@@ -90,21 +83,21 @@ class BackupListArchiver:
         date. Raises ArchiveError.
         """
         async with self._lock:
-            if not self._log.state.has_final_server_ids:
+            if not self.log.state.has_final_server_ids:
                 return
             self._compare_at = -math.inf
             keys, found = await self._read_newest_backup_list()
             current = self._build_current_backup_list()
-            is_due = found != current or await self._runner(self._has_former_key, keys[-1])
-            if is_due and self._leads():
+            is_due = found != current or await self.runner(self.has_former_key, keys[-1])
+            if is_due and self.leads():
                 try:
-                    await self._runner(self._write_backup_list, current, keys)
+                    await self.runner(self._write_backup_list, current, keys)
                 except ArchiveObjectConflictError:
                     # Another writer has just taken the next list number, probably a former leader whose write arrived
                     # late. Reread the lists and try once more; `_read_newest_backup_list` raises an error if the writer
                     # was another cluster.
                     keys, _ = await self._read_newest_backup_list()
-                    await self._runner(self._write_backup_list, current, keys)
+                    await self.runner(self._write_backup_list, current, keys)
             self._written = current
             self._compare_at = trio.current_time() + CATALOGUE_REFRESH_SECONDS
 
@@ -118,7 +111,7 @@ class BackupListArchiver:
             await self._read_newest_backup_list()
 
     def _build_current_backup_list(self) -> BackupList:
-        state = self._log.state
+        state = self.log.state
         return BackupList(
             backups_by_name=state.backups,
             writer_cluster_identity=state.drawn_identity,
@@ -130,22 +123,22 @@ class BackupListArchiver:
         """Return the object keys of all versions of the backup list in the archive, and the newest version, or None if
         it is missing or unreadable. Raises ConflictError if another cluster wrote that version.
         """
-        keys = await self._runner(find_backup_list_keys, self._store)
+        keys = await self.runner(find_backup_list_keys, self.store)
         if not keys:
             return keys, None
-        found = await self._runner(read_backup_list, self._store, keys[-1])
+        found = await self.runner(read_backup_list, self.store, keys[-1])
         if isinstance(found, DamagedObjectError):
             return keys, None
-        if found.writer_cluster_identity != self._log.state.drawn_identity:
+        if found.writer_cluster_identity != self.log.state.drawn_identity:
             raise ArchiveObjectConflictError(
-                f"{keys[-1]} in the archive {self._store.display_location} lists the backups of another cluster, so "
+                f"{keys[-1]} in the archive {self.store.display_location} lists the backups of another cluster, so "
                 "this cluster deletes no archived files there"
             )
         return keys, found
 
     def _write_backup_list(self, current: BackupList, earlier: list[str]) -> None:
-        self._store.put(next_backup_list_key(earlier), current.encode())
+        self.store.put(next_backup_list_key(earlier), current.encode())
         # Ignore failures to delete old lists, because deleting may be forbidden and old lists do no harm.
         with suppress(ArchiveStorageError):
             for each in earlier[:OLD_BACKUP_LIST_DELETIONS_MAX]:
-                self._store.delete(each)
+                self.store.delete(each)

@@ -8,6 +8,7 @@ the newest key may write, so no node adds plaintext or objects that the others c
 import re
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from typing import Final
 
@@ -50,6 +51,7 @@ _ALWAYS_ENCRYPTED_MARKER: Final = f"{ENCRYPTION_KEY_MARKERS_PREFIX}never-clear"
 _ALWAYS_ENCRYPTED_TEXT: Final = b"This archive was empty when it got its first key.\n"
 
 
+@dataclass(eq=False, repr=False)
 class EncryptingStore:
     """An archive store that encrypts and decrypts the objects of another store. `get` raises DamagedObjectError if
     decryption fails.
@@ -59,27 +61,20 @@ class EncryptingStore:
     default they are read only if the archive began unencrypted.
     """
 
-    def __init__(
-        self,
-        store: Store,
-        keys: ClusterKeyring | None = None,
-        *,
-        reads_clear: bool | None = None,
-        origin: str = KEY_FILE_SETTING_NAME,
-    ) -> None:
-        self._store = store
-        self.keys = keys
-        self._reads_clear = reads_clear
-        self._was_never_clear = False
-        self._origin = origin
+    store: Store
+    keys: ClusterKeyring | None = None
+    _: KW_ONLY
+    reads_clear: bool | None = None
+    origin: str = KEY_FILE_SETTING_NAME
+    _was_never_clear: bool = field(default=False, init=False)
 
     @property
     def unencrypted(self) -> Store:
         """The store below, for an object that is no part of the archive."""
-        return self._store
+        return self.store
 
     def _list_key_markers(self) -> list[tuple[int, str]]:
-        found = map(_KEY_MARKER_PATTERN.fullmatch, self._store.names(ENCRYPTION_KEY_MARKERS_PREFIX))
+        found = map(_KEY_MARKER_PATTERN.fullmatch, self.store.names(ENCRYPTION_KEY_MARKERS_PREFIX))
         return [(int(each[1]), each[2]) for each in found if each is not None]
 
     def used_key_ids(self) -> list[str]:
@@ -112,13 +107,13 @@ class EncryptingStore:
         # Cache whether the archive was encrypted from its start, in case the marker object that says so is removed
         # later.
         self._was_always_encrypted()
-        held, names = (self._require_encryption_key(current).key_ids, self._store.names(CATALOGUE_OBJECT_KEY_PREFIX))
+        held, names = (self._require_encryption_key(current).key_ids, self.store.names(CATALOGUE_OBJECT_KEY_PREFIX))
         if set(self.used_key_ids()).issubset(held):
             # This node has every encryption key, so only unencrypted objects can be a problem. Encryption is never
             # switched off again, so it is enough to check the metadata object of the oldest archived file.
             del names[1:]
         else:
-            names += self._store.names(PARTIAL_UPLOADS_KEY_PREFIX)
+            names += self.store.names(PARTIAL_UPLOADS_KEY_PREFIX)
         for name in names:
             # Skip an object whose encryption header is damaged. That is not a key problem, and it is reported when the
             # archive's index is loaded.
@@ -142,12 +137,12 @@ class EncryptingStore:
         # Ignore a conflict, which only means that another node has already recorded the new encryption key in the
         # archive.
         with suppress(ArchiveObjectConflictError):
-            self._store.put(f"{ENCRYPTION_KEY_MARKERS_PREFIX}{number + 1:010}-{keys.key_id}", _KEY_MARKER_OBJECT_TEXT)
+            self.store.put(f"{ENCRYPTION_KEY_MARKERS_PREFIX}{number + 1:010}-{keys.key_id}", _KEY_MARKER_OBJECT_TEXT)
             # Record that the archive was empty when encryption began, so that it never held plaintext. Check that only
             # after writing the key's marker object, because the marker stops members without the key from writing
             # plaintext.
-            if current is None and not any(map(self._store.names, _CONTENT_KEY_PREFIXES)):
-                self._store.put(_ALWAYS_ENCRYPTED_MARKER, _ALWAYS_ENCRYPTED_TEXT)
+            if current is None and not any(map(self.store.names, _CONTENT_KEY_PREFIXES)):
+                self.store.put(_ALWAYS_ENCRYPTED_MARKER, _ALWAYS_ENCRYPTED_TEXT)
         # If two members start at once with different keys, only the member whose key became current may continue.
         return self._require_encryption_key(self.current_key_id() or keys.key_id)
 
@@ -164,34 +159,34 @@ class EncryptingStore:
         keys = self.keys
         has = "is not set" if keys is None else f"has only {', '.join(keys.key_ids)}"
         return ArchiveEncryptionKeyError(
-            f"the archive {self.display_location} is encrypted with key {key_id}, but {self._origin} {has}"
+            f"the archive {self.display_location} is encrypted with key {key_id}, but {self.origin} {has}"
         )
 
     def _was_always_encrypted(self) -> bool:
-        self._was_never_clear = self._was_never_clear or self._store.size(_ALWAYS_ENCRYPTED_MARKER) is not None
+        self._was_never_clear = self._was_never_clear or self.store.size(_ALWAYS_ENCRYPTED_MARKER) is not None
         return self._was_never_clear
 
     def _require_plaintext_allowed(self, key: str) -> None:
-        if self._reads_clear is None and self._was_always_encrypted():
+        if self.reads_clear is None and self._was_always_encrypted():
             raise ArchiveEncryptionKeyError(
                 f"{key} in {self.display_location} is not encrypted, although the archive was from its start",
                 hint="find out who wrote it; if you trust it, set archive.encrypt.read-clear: true",
             )
-        if self._reads_clear is False:
+        if self.reads_clear is False:
             raise ArchiveEncryptionKeyError(
                 f"{key} in {self.display_location} is not encrypted, and archive.encrypt.read-clear is false"
             )
 
     def _read_object_header(self, key: str) -> bytes | None:
         try:
-            return self._store.get(key, 0, ENCRYPTION_HEADER_BYTES)
+            return self.store.get(key, 0, ENCRYPTION_HEADER_BYTES)
         except ArchiveStorageError:
-            if self._store.size(key) is None:
+            if self.store.size(key) is None:
                 return None
             raise
 
     def size(self, key: str) -> int | None:
-        stored = self._store.size(key)
+        stored = self.store.size(key)
         if not stored or self.keys is None:
             return stored
         header = self._read_object_header(key)
@@ -204,7 +199,7 @@ class EncryptingStore:
             # Without encryption keys, save the extra request for the object's encryption header. A caller that reads
             # from the middle of a binlog file has already read the file's metadata object, which would have failed in
             # an encrypted archive.
-            found = self._store.get(key, start, size_max)
+            found = self.store.get(key, start, size_max)
             if start or not is_encrypted(found):
                 return found
         # Read the object's encryption header every time instead of caching it, because the object may have been deleted
@@ -219,11 +214,11 @@ class EncryptingStore:
         blocks = _blocks_covering_range(start, size_max)
         size = len(blocks) * ENCRYPTED_BLOCK_BYTES
         if not blocks.start:
-            return self._store.get(key, 0, ENCRYPTION_HEADER_BYTES + size)
-        header = self._store.get(key, 0, ENCRYPTION_HEADER_BYTES)
+            return self.store.get(key, 0, ENCRYPTION_HEADER_BYTES + size)
+        header = self.store.get(key, 0, ENCRYPTION_HEADER_BYTES)
         if not is_encrypted(header):
-            return header + self._store.get(key, start, size_max)
-        return header + self._store.get(key, ENCRYPTION_HEADER_BYTES + blocks.start * ENCRYPTED_BLOCK_BYTES, size)
+            return header + self.store.get(key, start, size_max)
+        return header + self.store.get(key, ENCRYPTION_HEADER_BYTES + blocks.start * ENCRYPTED_BLOCK_BYTES, size)
 
     def _decrypt_range(self, key: str, start: int, size_max: int, stored: bytes) -> bytes:
         header, blocks = stored[:ENCRYPTION_HEADER_BYTES], _blocks_covering_range(start, size_max)
@@ -236,7 +231,7 @@ class EncryptingStore:
             # The range lies beyond the stored bytes. Decrypt the last block to verify that the object is not truncated.
             last = (self.size(key) or 0) // PLAINTEXT_BLOCK_BYTES
             at = ENCRYPTION_HEADER_BYTES + last * ENCRYPTED_BLOCK_BYTES
-            cipher.decrypt_blocks(range(last, last + 1), self._store.get(key, at, ENCRYPTED_BLOCK_BYTES))
+            cipher.decrypt_blocks(range(last, last + 1), self.store.get(key, at, ENCRYPTED_BLOCK_BYTES))
             return b""
         at = start % PLAINTEXT_BLOCK_BYTES
         return cipher.decrypt_blocks(blocks, stored[ENCRYPTION_HEADER_BYTES:])[at : at + size_max]
@@ -245,11 +240,11 @@ class EncryptingStore:
         secret = self.encryption_key_for_new_objects()
         if secret is not None:
             data = ObjectEncryptor(secret, key).encrypt_next_part(data, is_end=True)
-        self._store.put(key, data)
+        self.store.put(key, data)
 
     def start_upload(self, key: str) -> Upload:
         secret = self.encryption_key_for_new_objects()
-        upload = self._store.start_upload(key)
+        upload = self.store.start_upload(key)
 
         def check_key() -> None:
             # Restart the upload if the archive's encryption key has changed meanwhile. Otherwise a slow upload could
@@ -264,16 +259,16 @@ class EncryptingStore:
 
     @property
     def display_location(self) -> str:
-        return self._store.display_location
+        return self.store.display_location
 
     def names(self, prefix: str, after: str = "") -> list[str]:
-        return self._store.names(prefix, after)
+        return self.store.names(prefix, after)
 
     def delete(self, key: str) -> None:
-        self._store.delete(key)
+        self.store.delete(key)
 
     def abort_stale_uploads(self, prefix: str, older_than_seconds: float) -> int:
-        return self._store.abort_stale_uploads(prefix, older_than_seconds)
+        return self.store.abort_stale_uploads(prefix, older_than_seconds)
 
 
 def _blocks_covering_range(start: int, size: int) -> range:

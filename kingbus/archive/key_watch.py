@@ -6,6 +6,7 @@ stops a leader that lacks the key from uploading. This module must not depend on
 """
 
 from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass, field
 
 from kingbus.archive.encrypting_store import EncryptingStore
 from kingbus.archive.errors import ArchiveEncryptionKeyError
@@ -13,6 +14,7 @@ from kingbus.node.machine import ThreadRunner
 from kingbus.security.secrets import ClusterKeyring, SecretError
 
 
+@dataclass(eq=False, repr=False)
 class ArchiveKeyFileWatcher:
     """Reloads the archive's encryption keys from the key file, so that changes take effect without a restart.
 
@@ -20,40 +22,33 @@ class ArchiveKeyFileWatcher:
     cluster has accepted leaves it alone.
     """
 
-    def __init__(
-        self,
-        store: EncryptingStore,
-        runner: ThreadRunner,
-        *,
-        load: Callable[[], ClusterKeyring],
-        has_leader: Callable[[], bool],
-    ) -> None:
-        self._store = store
-        self._runner = runner
-        self._load = load
-        self._has_leader = has_leader
-        self._is_marked = False
-        self._checked: list[str] = []
-        """The ids of the encryption keys that were last verified against the archive. The keys are verified again when
-        the key file has different ids.
-        """
+    store: EncryptingStore
+    runner: ThreadRunner
+    _: KW_ONLY
+    load: Callable[[], ClusterKeyring]
+    has_leader: Callable[[], bool]
+    _is_marked: bool = field(default=False, init=False)
+    _checked: list[str] = field(default_factory=list, init=False)
+    """The ids of the encryption keys that were last verified against the archive. The keys are verified again when
+    the key file has different ids.
+    """
 
     async def step(self) -> None:
         """Reload the encryption key file, and check that its keys match the binlog archive.
 
         Raises ArchiveError. While the key file is unreadable, the previous keys stay in use.
         """
-        await self._runner(self._reload_and_check_keys, self._has_leader())
+        await self.runner(self._reload_and_check_keys, self.has_leader())
 
     def _reload_and_check_keys(self, may_mark: bool) -> None:
         try:
-            keys = self._store.keys = self._load()
+            keys = self.store.keys = self.load()
         except SecretError as error:
             raise ArchiveEncryptionKeyError(str(error), hint=error.hint) from None
         if keys.key_ids != self._checked:
-            self._store.require_needed_encryption_keys()
+            self.store.require_needed_encryption_keys()
             self._checked = keys.key_ids
         if may_mark and not self._is_marked:
-            if not self._store.current_key_id():
-                self._store.encryption_key_for_new_objects()
+            if not self.store.current_key_id():
+                self.store.encryption_key_for_new_objects()
             self._is_marked = True

@@ -7,6 +7,7 @@ search or a verification. This module must not depend on how the result is used.
 import json
 import time
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import trio
@@ -53,6 +54,7 @@ class ReadTrackingStore(WatchedStore):
         return super().get(key, start, size_max)
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class ArchiveReaderTracker:
     """Finds out which archived binlog files are being read on any cluster member, so that those files are not deleted.
 
@@ -60,25 +62,17 @@ class ArchiveReaderTracker:
     other members.
     """
 
-    def __init__(
-        self,
-        *,
-        store: ReadTrackingStore,
-        dumped: Callable[[], Iterable[str]],
-        transport: MemberRpcClient,
-        others: Callable[[], Sequence[int]],
-    ) -> None:
-        self._store = store
-        self._dumped = dumped
-        self._transport = transport
-        self._others = others
-        self._answered_at: dict[int, float] = {}
+    store: ReadTrackingStore
+    dumped: Callable[[], Iterable[str]]
+    transport: MemberRpcClient
+    others: Callable[[], Sequence[int]]
+    _answered_at: dict[int, float] = field(default_factory=dict, init=False)
 
     def files_read_on_this_node(self) -> set[str]:
         """Return the archived binlog files in use on this node: the object keys of recently read files, and the names
         of files that are being streamed to replicas.
         """
-        return {*self._store.read(), *self._dumped()}
+        return {*self.store.read(), *self.dumped()}
 
     async def report_files_being_read(self, _caller: int, _body: bytes) -> bytes:
         """Answer the Raft leader's request for the archived binlog files that this node is reading, which the leader
@@ -96,7 +90,7 @@ class ArchiveReaderTracker:
             found.append(await self._fetch_files_read_by_member(member))
 
         async with trio.open_nursery() as nursery:
-            for each in self._others():
+            for each in self.others():
                 nursery.start_soon(ask, each)
         known = [each for each in found if each is not None]
         return set().union(*known) if len(known) == len(found) else None
@@ -104,7 +98,7 @@ class ArchiveReaderTracker:
     async def _fetch_files_read_by_member(self, member: int) -> set[str] | None:
         now = trio.current_time()
         try:
-            reply = await self._transport.call(
+            reply = await self.transport.call(
                 member, ARCHIVE_READS_RPC_METHOD, timeout=RPC_TIMEOUT_SECONDS_MAX, repeatable=True
             )
             if reply.status == 200:

@@ -1,6 +1,7 @@
 """Publishes this member's attributes, such as its version and addresses, in the Raft log."""
 
 from collections.abc import Awaitable, Callable
+from dataclasses import KW_ONLY, dataclass
 
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.daemon.authentication import ClusterAuthRequirementTracker
@@ -10,6 +11,7 @@ from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import MemberAttributes
 
 
+@dataclass(eq=False, repr=False)
 class MemberAttributePublisher:
     """Publishes this member's attributes, such as its kingbus version and addresses, in the Raft log whenever they
     change.
@@ -18,26 +20,15 @@ class MemberAttributePublisher:
     and returns once this node has applied them.
     """
 
-    def __init__(
-        self,
-        fixed: MemberAttributes,
-        *,
-        node: RaftDriver,
-        view: ClusterView,
-        keys: ClusterKeyDistributor,
-        encrypts: bool,
-        channels: AllChannelsView,
-        authentication: ClusterAuthRequirementTracker,
-        store: Callable[[MemberAttributes], Awaitable[None]],
-    ) -> None:
-        self._fixed = fixed
-        self._node = node
-        self._view = view
-        self._keys = keys
-        self._encrypts = encrypts
-        self._channels = channels
-        self._authentication = authentication
-        self._store = store
+    fixed: MemberAttributes
+    _: KW_ONLY
+    node: RaftDriver
+    view: ClusterView
+    keys: ClusterKeyDistributor
+    encrypts: bool
+    channels: AllChannelsView
+    authentication: ClusterAuthRequirementTracker
+    store: Callable[[MemberAttributes], Awaitable[None]]
 
     async def publish_if_changed(self) -> None:
         """Write this member's attributes, such as its version and addresses, to the Raft log if they have changed and
@@ -46,18 +37,18 @@ class MemberAttributePublisher:
         Raises a KingbusError if the attributes cannot be replicated.
         """
         current = self._current_attributes()
-        if self._view.state().members.get(current.member_id) == current:
+        if self.view.state().members.get(current.member_id) == current:
             return
-        if self._node.status().leader_id and self._node.cluster.get(current.member_id) is not None:
-            await self._store(current)
+        if self.node.status().leader_id and self.node.cluster.get(current.member_id) is not None:
+            await self.store(current)
 
     def _current_attributes(self) -> MemberAttributes:
         """Build the attributes that this member publishes in the Raft log."""
         attributes = MemberAttributes(
-            peer_tls=(self._encrypts and self._keys.secret is not None),
-            key_ids=self._keys.key_ids,
-            advertised=self._channels.advertised_addresses(),
-            authentication=self._authentication.settings_to_publish(),
+            peer_tls=(self.encrypts and self.keys.secret is not None),
+            key_ids=self.keys.key_ids,
+            advertised=self.channels.advertised_addresses(),
+            authentication=self.authentication.settings_to_publish(),
         )
-        attributes.MergeFrom(self._fixed)
+        attributes.MergeFrom(self.fixed)
         return attributes

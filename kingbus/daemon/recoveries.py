@@ -6,6 +6,7 @@ removes expired recoveries, and every node then closes their connections.
 """
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from typing import Final
 
 from kingbus import log
@@ -26,6 +27,7 @@ reconnects.
 _log = log.get_logger("daemon")
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class RecoveryExpiryManager:
     """Extends the expiry time of point-in-time recoveries that a restored server is still using, and removes the
     recoveries that have expired.
@@ -33,39 +35,30 @@ class RecoveryExpiryManager:
     The callback `channels` returns this node's replication channels. A recovery expires only by `proven_time`.
     """
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        relays: RelayStateMachine,
-        operations: RecoveryOperations,
-        channels: Callable[[], Mapping[str, Channel]],
-        proven_time: Callable[[], float],
-    ) -> None:
-        self._node = node
-        self._relays = relays
-        self._operations = operations
-        self._channels = channels
-        self._proven_time = proven_time
-        # These are the connection ids of restored servers that have already received every transaction of their
-        # point-in-time recovery.
-        self._served: set[int] = set()
+    node: RaftDriver
+    relays: RelayStateMachine
+    operations: RecoveryOperations
+    channels: Callable[[], Mapping[str, Channel]]
+    proven_time: Callable[[], float]
+    # These are the connection ids of restored servers that have already received every transaction of their
+    # point-in-time recovery.
+    _served: set[int] = field(default_factory=set, init=False)
 
     async def step(self) -> None:
         """Renew the point-in-time recoveries that are in use, remove expired ones, and disconnect the servers of
         removed ones. Call this often.
         """
-        users = self._relays.state.users
+        users = self.relays.state.users
         connections = [
             connection
-            for channel in self._channels().values()
+            for channel in self.channels().values()
             for connection in channel.server.connections
             if connection.end is not None
         ]
         for connection in connections:
             if connection.user not in users:
                 connection.scope.cancel()
-        left = set[str]().union(*(each.server.finished_recovery_users for each in self._channels().values()))
+        left = set[str]().union(*(each.server.finished_recovery_users for each in self.channels().values()))
         for user in list(iter_recovery_users(users)):
             dumps = {
                 connection.thread_id: connection.dump.progress.state == STATE_ALL_SENT
@@ -73,10 +66,10 @@ class RecoveryExpiryManager:
                 if connection.user == user.name and connection.dump is not None
             }
             if dumps or user.name in left:
-                await self._update_recovery_expiry(user, dumps, read_voters_time(self._node))
-            elif user.expires <= self._proven_time() and self._node.leadership.is_ready:
+                await self._update_recovery_expiry(user, dumps, read_voters_time(self.node))
+            elif user.expires <= self.proven_time() and self.node.leadership.is_ready:
                 _log.info("a recovery has expired", name=user.name)
-                await self._operations.remove(user.name)
+                await self.operations.remove(user.name)
 
     async def _update_recovery_expiry(self, user: User, dumps: Mapping[int, bool], now: float) -> None:
         """Update the expiry time of the point-in-time recovery that belongs to the temporary account `user`.
@@ -88,8 +81,8 @@ class RecoveryExpiryManager:
         is_news = not dumps or not self._served.issuperset(dumps)
         expires = compute_new_recovery_expiry(user.expires, now, is_served=is_served, is_news=is_news)
         if expires != user.expires:
-            await self._operations.set_recovery_expiry(user.name, expires)
-        for channel in self._channels().values():
+            await self.operations.set_recovery_expiry(user.name, expires)
+        for channel in self.channels().values():
             channel.server.finished_recovery_users.discard(user.name)
         if is_served:
             self._served = self._served.union(dumps)

@@ -7,7 +7,7 @@ The file is optional: newer information from other members overrides it, and a n
 import json
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from typing import Final
 
 import trio
@@ -39,6 +39,7 @@ mistaken for a connected replica, however quick the restart was.
 """
 
 
+@dataclass(eq=False, repr=False)
 class KnownReplicasFile:
     """Saves the list of known replicas and their binlog positions to a file, and loads the list after a restart.
 
@@ -49,37 +50,28 @@ class KnownReplicasFile:
     because the other age would override what the others have seen while this node was off.
     """
 
-    def __init__(
-        self,
-        directory: DataDirectory,
-        *,
-        cluster_id: int,
-        runner: BlockingCallRunner,
-        wait_seconds: float,
-        proven_time: Callable[[], float],
-        clock: Callable[[], float] = time.time,
-    ) -> None:
-        self._directory = directory
-        self._cluster_id = cluster_id
-        self._runner = runner
-        self._clock = clock
-        self._wait_seconds = wait_seconds
-        self._proven_time = proven_time
-        self._doubtful: list[tuple[OldestBinlogNeededByReplica, float]] = []
-        """Each doubtful replica as it was loaded, with the Unix time at which it was last seen."""
-        self._written: list[tuple[OldestBinlogNeededByReplica, float]] = []
-        self._saving = trio.Lock()
+    directory: DataDirectory
+    _: KW_ONLY
+    cluster_id: int
+    runner: BlockingCallRunner
+    wait_seconds: float
+    proven_time: Callable[[], float]
+    clock: Callable[[], float] = time.time
+    _doubtful: list[tuple[OldestBinlogNeededByReplica, float]] = field(default_factory=list, init=False)
+    """Each doubtful replica as it was loaded, with the Unix time at which it was last seen."""
+    _written: list[tuple[OldestBinlogNeededByReplica, float]] = field(default_factory=list, init=False)
+    _saving: trio.Lock = field(default_factory=trio.Lock, init=False)
 
     async def load(self) -> list[OldestBinlogNeededByReplica]:
         """Load the known replicas. The time since the file was written is added to each one's last-seen age."""
         # A thread cannot ask for the proven time, which needs trio's clock.
-        return await self._runner(self._read, self._proven_time())
+        return await self.runner(self._read, self.proven_time())
 
     def _read(self, proven: float) -> list[OldestBinlogNeededByReplica]:
-        path = self._directory.path / REPLICA_POSITIONS_FILE
+        path = self.directory.path / REPLICA_POSITIONS_FILE
         try:
             stored = json.loads(path.read_bytes())
-            if stored["cluster_id"] != self._cluster_id:
+            if stored["cluster_id"] != self.cluster_id:
                 # Ignore a file that was written by another cluster, because the replica positions in it are indexes
                 # into that cluster's Raft log.
                 return []
@@ -92,13 +84,13 @@ class KnownReplicasFile:
                 "the file of known replicas cannot be read and will be replaced", file=str(path), reason=str(error)
             )
             return []
-        loaded, passed = [], self._clock() - saved_at
+        loaded, passed = [], self.clock() - saved_at
         for each in needs:
             # An overdue replica was saved as doubtful, so its age holds the error of a clock that may be right again.
-            was_doubtful = each.seen_seconds_ago > self._wait_seconds
+            was_doubtful = each.seen_seconds_ago > self.wait_seconds
             need = _copy_with_older_last_seen(each, passed if was_doubtful else max(0.0, passed))
             seen_at = saved_at - each.seen_seconds_ago
-            is_overdue = need.seen_seconds_ago > self._wait_seconds
+            is_overdue = need.seen_seconds_ago > self.wait_seconds
             if not is_overdue:
                 loaded.append(need)
             # A sighting that is far ahead of the proven time would hold files for too long.
@@ -109,7 +101,7 @@ class KnownReplicasFile:
 
     def list_doubtful_needs(self) -> list[OldestBinlogNeededByReplica]:
         """List the doubtful replicas, with their ages by the proven time."""
-        now = self._proven_time()
+        now = self.proven_time()
         return [
             replace(need, seen_seconds_ago=max(now - seen_at, LOADED_LAST_SEEN_AGE_SECONDS_MIN))
             for need, seen_at in self._doubtful
@@ -131,9 +123,9 @@ class KnownReplicasFile:
             await self._save_if_changed(needs)
 
     async def _save_if_changed(self, needs: Sequence[OldestBinlogNeededByReplica]) -> None:
-        now = self._clock()
+        now = self.clock()
         if self._doubtful:
-            known, oldest = {_key(each): each for each in needs}, self._proven_time() - self._wait_seconds
+            known, oldest = {_key(each): each for each in needs}, self.proven_time() - self.wait_seconds
             self._doubtful = [
                 (each, at) for each, at in self._doubtful if at >= oldest and not _is_news(known.get(_key(each)), each)
             ]
@@ -145,9 +137,9 @@ class KnownReplicasFile:
         ]
         if content == self._written:
             return
-        stored = {"cluster_id": self._cluster_id, "time": now, "replicas": encode_retention_needs(needs)}
+        stored = {"cluster_id": self.cluster_id, "time": now, "replicas": encode_retention_needs(needs)}
         try:
-            await self._runner(self._directory.write_file, REPLICA_POSITIONS_FILE, json.dumps(stored).encode())
+            await self.runner(self.directory.write_file, REPLICA_POSITIONS_FILE, json.dumps(stored).encode())
         except StorageError as error:
             _log.debug("the list of known replicas could not be saved to disk", reason=str(error))
         else:

@@ -10,6 +10,7 @@ and binlog readers.
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 from google.protobuf.message import DecodeError
 
@@ -28,6 +29,7 @@ from kingbus.storage.state_store import StateStore
 _log = get_logger("replication")
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class RelaySnapshots:
     """Creates and installs the Raft snapshots of the relay's state, for members that need purged log entries.
     Implements `node.machine.SnapshotStateMachine`.
@@ -36,20 +38,11 @@ class RelaySnapshots:
     state at the start of the Raft log, from which a lost database is rebuilt.
     """
 
-    def __init__(
-        self,
-        *,
-        relays: RelayStateMachine,
-        database: StateStore,
-        runner: ThreadRunner,
-        installed: Callable[[], None] = lambda: None,
-        keep: Callable[[Snapshot], None] | None = None,
-    ) -> None:
-        self._relays = relays
-        self._database = database
-        self._runner = runner
-        self._installed = installed
-        self._keep = keep
+    relays: RelayStateMachine
+    database: StateStore
+    runner: ThreadRunner
+    installed: Callable[[], None] = lambda: None
+    keep: Callable[[Snapshot], None] | None = None
 
     @property
     def first_index(self) -> int:
@@ -58,14 +51,14 @@ class RelaySnapshots:
 
         The value is 1 as long as no binlog file was purged and no replication channel removed.
         """
-        firsts, removed = self._list_oldest_file_per_channel(), self._relays.state.removed_channels
+        firsts, removed = self._list_oldest_file_per_channel(), self.relays.state.removed_channels
         removed_at = removed.index if removed is not None else 0
         if not removed_at and not any(row.ordinal > 1 or row.cut_position for row in firsts):
             return 1
         return min((row.first_index for row in firsts), default=removed_at)
 
     def _list_oldest_file_per_channel(self) -> list[FileRow]:
-        states = [channel.state for channel in self._relays.channels.values()]
+        states = [channel.state for channel in self.relays.channels.values()]
         return [state.files[0] for state in states if state.files]
 
     def make_snapshot(self) -> tuple[int, bytes]:
@@ -76,20 +69,20 @@ class RelaySnapshots:
         channels had files, the snapshot has the current state.
         """
         firsts = self._list_oldest_file_per_channel()
-        if not firsts and self._relays.state.removed_channels is None:
+        if not firsts and self.relays.state.removed_channels is None:
             raise SnapshotTemporarilyUnavailableError
-        whole = self._build_channel_start_record(self._relays.state)
-        for _, channel in sorted(self._relays.channels.items())[1:]:
+        whole = self._build_channel_start_record(self.relays.state)
+        for _, channel in sorted(self.relays.channels.items())[1:]:
             whole.others.append(self._build_channel_start_record(channel.state))
         before = (row.first_index - 1 for row in firsts)
-        return min(before, default=self._relays.applied_index), whole.SerializeToString()
+        return min(before, default=self.relays.applied_index), whole.SerializeToString()
 
     def _build_channel_start_record(self, state: RelayState) -> StateRecord:
         if not state.files:
-            state.skip_log_entry(self._relays.applied_index)
+            state.skip_log_entry(self.relays.applied_index)
             return state.to_record()
         first = state.files[0]
-        start = self._database.start(state.channel, first.ordinal)
+        start = self.database.start(state.channel, first.ordinal)
         if start is None:
             _log.error(
                 "cannot build a snapshot: the database lacks the state at the start of the first file",
@@ -108,8 +101,8 @@ class RelaySnapshots:
         """Begin installing a Raft snapshot: stop everything that reads binlog events on this node, then record durably
         in the database that an installation is in progress.
         """
-        self._relays.begin_snapshot_install()
-        await self._runner(self._database.begin_snapshot_install, snapshot)
+        self.relays.begin_snapshot_install()
+        await self.runner(self.database.begin_snapshot_install, snapshot)
 
     async def finish(self, snapshot: Snapshot) -> None:
         """Finish installing a Raft snapshot: store the snapshot's state in the database, and let clients read binlog
@@ -118,27 +111,27 @@ class RelaySnapshots:
         members, record, (state, *others) = _decode_snapshot(snapshot)
 
         def write() -> None:
-            self._database.finish_snapshot_install(snapshot, state=record, members=members)
+            self.database.finish_snapshot_install(snapshot, state=record, members=members)
 
-        if self._keep is not None:
-            await self._store_log_start_snapshot(self._keep, snapshot)
-        await self._runner(write)
-        self._relays.install(state, applied=snapshot.index, others=others)
-        self._installed()
+        if self.keep is not None:
+            await self._store_log_start_snapshot(self.keep, snapshot)
+        await self.runner(write)
+        self.relays.install(state, applied=snapshot.index, others=others)
+        self.installed()
 
     async def sync(self) -> None:
         """Flush the node's state database to disk, and save the state at the start of the Raft log in the `log-start`
         file. If the database is lost, it is rebuilt from that file and the log.
         """
-        await self._runner(self._database.sync)
-        if self._keep is not None:
+        await self.runner(self.database.sync)
+        if self.keep is not None:
             start = self._build_log_start_snapshot()
             if start is not None:
-                await self._store_log_start_snapshot(self._keep, start)
+                await self._store_log_start_snapshot(self.keep, start)
 
     async def _store_log_start_snapshot(self, keep: Callable[[Snapshot], None], start: Snapshot) -> None:
         try:
-            await self._runner(keep, start)
+            await self.runner(keep, start)
         except DiskFullError as error:
             # If the disk is too full to save the `log-start` file, only warn. The binlog purge that asked for this save
             # must go ahead, because it frees disk space.
@@ -151,7 +144,7 @@ class RelaySnapshots:
         """Build a Raft snapshot of the state just before the oldest stored binlog file, or return None if that state is
         not available yet. The Raft term and configuration are left empty, because the Raft log stores them itself.
         """
-        members = self._database.members()
+        members = self.database.members()
         try:
             index, state = self.make_snapshot()
         except SnapshotTemporarilyUnavailableError:

@@ -27,7 +27,7 @@ from kingbus.replicas.replica_acks import SemiSyncAckParser
 from kingbus.retention.connectors import AttachedConnector, Connector
 from kingbus.retention.departures import ReplicaDisconnect, classify_replica_refusal
 from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTlsProperties
-from kingbus.sql.queries import ProcessRow, RegisteredReplica, ServerProperties, Session
+from kingbus.sql.session import ProcessRow, RegisteredReplica, ServerProperties, Session
 from kingbus.texts import escape_and_truncate
 
 PROCESSLIST_INFO_CHARACTERS_MAX = 1024

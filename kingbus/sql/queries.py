@@ -20,15 +20,7 @@ from kingbus.sql.evaluation import EvaluationScope, evaluate_expression, evaluat
 from kingbus.sql.failover_tools import variables_to_report_off
 from kingbus.sql.functions import SQL_FUNCTIONS_BY_NAME, sql_now_in_utc
 from kingbus.sql.select_results import RESULT_ROW_CHARS_MAX, execute_select
-from kingbus.sql.session import (
-    BinlogEventPages,
-    BinlogEventRow,
-    ClientConnections,
-    ProcessRow,
-    RegisteredReplica,
-    ServerProperties,
-    Session,
-)
+from kingbus.sql.session import ClientConnections, Session
 from kingbus.sql.show_results import show, show_warnings_result
 from kingbus.sql.statements import (
     DoStatement,
@@ -46,17 +38,6 @@ from kingbus.sql.statements import (
 )
 from kingbus.sql.syntax_tree import BareIdentifier, FunctionCall, SelectStatement
 from kingbus.sql.user_variables import TooManyVariablesError
-
-__all__ = [
-    "BinlogEventPages",
-    "BinlogEventRow",
-    "ClientConnections",
-    "ProcessRow",
-    "RegisteredReplica",
-    "ServerProperties",
-    "Session",
-    "execute_sql_statement",
-]
 
 _YIELD_AFTER_PARSE_CHARS_MIN = 4096
 """After parsing a statement with more characters than this, the connection yields to other tasks."""

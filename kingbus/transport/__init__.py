@@ -16,6 +16,7 @@ sends a request to a member of which only the address is known; `security` says 
 
 from kingbus.membership.cluster import Cluster
 from kingbus.membership.member import Member
+from kingbus.transport.call import CallReply
 from kingbus.transport.connection import open_listener
 from kingbus.transport.errors import (
     AddressInUseError,
@@ -25,7 +26,7 @@ from kingbus.transport.errors import (
     TransportError,
 )
 from kingbus.transport.peer import PeerFacts, SilentEvents, Timings, TransportEvents
-from kingbus.transport.transport import CallReply, Transport
+from kingbus.transport.transport import Transport
 
 __all__ = [
     "AddressInUseError",

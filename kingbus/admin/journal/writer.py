@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -53,6 +54,7 @@ source and the guards are still being set up.
 _log = get_logger("journal")
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class JournalWriter:
     """While this node is the leader, polls the state of nodes, sources and replicas, and appends each change to the
     event journal (`kingbus events`).
@@ -61,36 +63,25 @@ class JournalWriter:
     node.
     """
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        relays: RelayStateMachine,
-        channels: Callable[[], Mapping[str, Channel]],
-        seen: Callable[[], Sequence[ReplicaPurgeForecast]],
-        examiner: ClusterHealthChecker,
-        repairs: Callable[[], Sequence[JournalObservation]] = tuple,
-        clock: Callable[[], float] = time.time,
-    ) -> None:
-        self._node = node
-        self._relays = relays
-        self._channels = channels
-        self._seen = seen
-        self._examiner = examiner
-        self._repairs = repairs
-        self._clock = clock
-        self._commits: dict[str, CommitObserver] = {}
-        self._waiting: set[str] = set()
-        """The channels at whose source commits wait."""
+    node: RaftDriver
+    relays: RelayStateMachine
+    channels: Callable[[], Mapping[str, Channel]]
+    seen: Callable[[], Sequence[ReplicaPurgeForecast]]
+    examiner: ClusterHealthChecker
+    repairs: Callable[[], Sequence[JournalObservation]] = tuple
+    clock: Callable[[], float] = time.time
+    _commits: dict[str, CommitObserver] = field(default_factory=dict, init=False)
+    _waiting: set[str] = field(default_factory=set, init=False)
+    """The channels at whose source commits wait."""
 
     async def run(self) -> None:
         """While this node is the Raft leader, poll the cluster's state every second and append changes to the event
         journal. Runs until cancelled.
         """
-        leadership = self._node.leadership
+        leadership = self.node.leadership
         while True:
             term = await leadership.wait_ready()
-            news = JournalChangeDetector(self._relays.state.journal)
+            news = JournalChangeDetector(self.relays.state.journal)
             self._commits.clear()
             led_since = next_replicas = trio.current_time()
             next_warnings = next_replicas + NEW_LEADER_WARNING_DELAY_SECONDS
@@ -98,7 +89,7 @@ class JournalWriter:
             while leadership.term == term:
                 now = trio.current_time()
                 waiting, self._waiting = self._waiting, set()
-                found = [*self._of_cluster(news), *self._repairs()]
+                found = [*self._of_cluster(news), *self.repairs()]
                 if now >= next_replicas:
                     next_replicas = now + REPLICA_CHECK_INTERVAL_SECONDS
                     found += await self._find_replica_changes(news)
@@ -118,16 +109,16 @@ class JournalWriter:
                     await leadership.wait_lost(term)
 
     def _list_unmet_reader_needs(self) -> set[tuple[str, str]]:
-        return {(name, it.code) for name, each in self._channels().items() for it in each.source.readers.problems()}
+        return {(name, it.code) for name, each in self.channels().items() for it in each.source.readers.problems()}
 
     def _of_cluster(self, news: JournalChangeDetector) -> Iterator[JournalObservation]:
-        cluster, status, now = self._node.cluster, self._node.status(), self._clock()
-        channels = self._channels().items()
+        cluster, status, now = self.node.cluster, self.node.status(), self.clock()
+        channels = self.channels().items()
         yield from news.find_changed_states(
             JOURNAL_KIND_LEADER, list(observations.observe_leader(cluster, status)), now
         )
         yield from news.find_changed_states(
-            JOURNAL_KIND_MEMBER, list(observations.members(cluster, status, self._relays.state.members)), now
+            JOURNAL_KIND_MEMBER, list(observations.members(cluster, status, self.relays.state.members)), now
         )
         for name, each in channels:
             for report in each.source.command_reports.take():
@@ -144,7 +135,7 @@ class JournalWriter:
         source, state = channel.source, channel.relay.state
         receiver, evidence = source.receiver_status(), source.promotions.evidence
         pulling = list(observations.observe_replication_state(name, state, receiver))
-        story = PromotionJournalObserver(name, self._relays.state.journal, now)
+        story = PromotionJournalObserver(name, self.relays.state.journal, now)
         promotions = evidence.recent_promotions()
         yield from story.observe_promotion_steps(promotions, pulling, receiver.address)
         if any(each.code == ProblemCode.COMMITS_WAIT for each in receiver.problems):
@@ -161,27 +152,27 @@ class JournalWriter:
             yield from story.observe_old_sources(state.choice.promotion, entries, presence)
 
     async def _find_replica_changes(self, news: JournalChangeDetector) -> list[JournalObservation]:
-        seen = self._seen()
+        seen = self.seen()
         needs_archive = any(replica.needs_purged_file for replica in seen)
-        archive = await self._examiner.archive() if needs_archive else None
-        names = {each.relay.state.channel: name for name, each in self._channels().items()}
+        archive = await self.examiner.archive() if needs_archive else None
+        names = {each.relay.state.channel: name for name, each in self.channels().items()}
         return news.find_changed_states(
-            JOURNAL_KIND_REPLICA, list(observations.replicas(seen, names, archive, self._addresses())), self._clock()
+            JOURNAL_KIND_REPLICA, list(observations.replicas(seen, names, archive, self._addresses())), self.clock()
         )
 
     def _addresses(self) -> dict[tuple[str, str], str]:
         """Return the addresses of the recorded servers, by channel and identity."""
         return {
             (name, identity): each.address
-            for name, channel in self._channels().items()
+            for name, channel in self.channels().items()
             if (choice := channel.relay.state.choice)
             for each in list_instances(choice, channel.relay.state.source_config)
             if (identity := find_server_record(choice, each.identity, each.address).identity)
         }
 
     async def _find_warning_changes(self, news: JournalChangeDetector, led_seconds: float) -> list[JournalObservation]:
-        examination = await self._examiner.examine()
-        status, now = examination.report["cluster_status"], self._clock()
+        examination = await self.examiner.examine()
+        status, now = examination.report["cluster_status"], self.clock()
         assert status is not None, "a node always has its own view"
         names = observations.map_replica_names(status, self._addresses())
         away = map(ReplicaDisplayNames.from_cluster_status(status).subject_of, status["away"])
@@ -200,11 +191,11 @@ class JournalWriter:
         """Append event journal entries for the changes in `found` to the Raft log. Return False if that fails; the next
         poll then finds the same changes again.
         """
-        state, now = self._relays.state, self._clock()
+        state, now = self.relays.state, self.clock()
         last = state.journal[-1].time if state.journal else 0
         lines = build_journal_lines(found, last, now)
         try:
-            await propose(self._node, state, Command(journal=JournalLines(lines=lines)))
+            await propose(self.node, state, Command(journal=JournalLines(lines=lines)))
         except KingbusError as error:
             _log.debug("the journal is not replicated now", reason=str(error))
             await trio.sleep(CLUSTER_POLL_SECONDS)

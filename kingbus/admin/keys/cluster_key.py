@@ -10,6 +10,7 @@ until it reaches a recent announcement.
 """
 
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import trio
@@ -38,6 +39,7 @@ _KEY_REQUEST_SECONDS_MAX = 3.0
 CLUSTER_KEY_WAIT_SECONDS_MAX = 5.0
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class ClusterKeyDistributor:
     """Holds this node's copy of the cluster key, which encrypts stored passwords, and gives it to other nodes on
     request.
@@ -46,28 +48,17 @@ class ClusterKeyDistributor:
     there wins.
     """
 
-    def __init__(
-        self,
-        *,
-        path: Path,
-        configured: Path | None,
-        node: RaftDriver,
-        transport: Transport,
-        state: Callable[[], RelayState],
-        announce: Callable[[ClusterKeyring], Awaitable[None]],
-        runner: ThreadRunner,
-    ) -> None:
-        self._path = path
-        self._configured = configured
-        self._node = node
-        self._transport = transport
-        self._state = state
-        self._announce = announce
-        self._runner = runner
-        self._secret: ClusterKeyring | None = None
-        self._verified: ClusterKey | None = None
-        self._known = BroadcastNotification()
-        self._committed_at_start = 0
+    path: Path
+    configured: Path | None
+    node: RaftDriver
+    transport: Transport
+    state: Callable[[], RelayState]
+    announce: Callable[[ClusterKeyring], Awaitable[None]]
+    runner: ThreadRunner
+    _secret: ClusterKeyring | None = field(default=None, init=False)
+    _verified: ClusterKey | None = field(default=None, init=False)
+    _known: BroadcastNotification = field(default_factory=BroadcastNotification, init=False)
+    _committed_at_start: int = field(default=0, init=False)
 
     @property
     def secret(self) -> ClusterKeyring | None:
@@ -83,7 +74,7 @@ class ClusterKeyDistributor:
         """The cluster's encryption key, or None if this node has no usable key yet. Unlike `secret`, this returns a key
         from `cluster-key-file` even before it has been verified against the Raft log.
         """
-        return self._secret if self._configured is not None else self.secret
+        return self._secret if self.configured is not None else self.secret
 
     @property
     def peer_certificate_authorities(self) -> TrustedAuthorities | None:
@@ -132,7 +123,7 @@ class ClusterKeyDistributor:
         """Whether the operator supplies the cluster's encryption key in `cluster-key-file`, rather than the cluster
         generating it.
         """
-        return self._configured is not None
+        return self.configured is not None
 
     async def wait_for_cluster_key(self) -> ClusterKeyring:
         """Wait until this node has the cluster's encryption key, and return the key. Raises UnavailableError after
@@ -161,18 +152,18 @@ class ClusterKeyDistributor:
         Raises SecretError if the file is unusable, and WrongKeyError if `cluster-key-file` lacks the key whose id the
         Raft log records.
         """
-        self._committed_at_start = self._node.known_commit
-        announced = self._state().cluster_key
-        if self._configured is None and not path_exists(self._path):
+        self._committed_at_start = self.node.known_commit
+        announced = self.state().cluster_key
+        if self.configured is None and not path_exists(self.path):
             return
         try:
             self._secret = await self._read_key_file()
             if announced is not None and not self._may_be_outdated_key_record(announced):
                 await self._install_verified_key(self._secret.taken(announced), announced)
         except SecretError as error:
-            if self._configured is not None and isinstance(error, WrongKeyError):
+            if self.configured is not None and isinstance(error, WrongKeyError):
                 raise self._wrong_key_error(error) from error
-            if self._configured is not None or announced is None:
+            if self.configured is not None or announced is None:
                 raise
             # The key file in the data directory is unreadable or has the wrong key. Do not stop the node, because it
             # can request the right cluster key from the other nodes.
@@ -188,7 +179,7 @@ class ClusterKeyDistributor:
         """Reread `cluster-key-file` to pick up keys that an operator has added for a rotation. If the file is unusable,
         raise SecretError and keep the loaded keys.
         """
-        if self._configured is None or self._secret is None:
+        if self.configured is None or self._secret is None:
             return
         read = await self._read_key_file()
         # Keep using the key that the Raft log names, even if it is no longer in the file.
@@ -197,7 +188,7 @@ class ClusterKeyDistributor:
     async def read_file_key_id(self) -> str | None:
         """Return the id of the first key in `cluster-key-file` without loading it, or None without a usable file."""
         try:
-            return (await self._read_key_file()).key_id if self._configured else None
+            return (await self._read_key_file()).key_id if self.configured else None
         except SecretError:
             return None
 
@@ -206,10 +197,10 @@ class ClusterKeyDistributor:
         stored key.
         """
         present = await self.wait_for_cluster_key()
-        if self._configured is None:
+        if self.configured is None:
             made = ClusterKeyring.generate_random_key()
             both = present.with_decrypt_only_key(made)
-            await self._runner(both.store, self._path)
+            await self.runner(both.store, self.path)
             self._secret = both
             return made
         return await self._read_key_file()
@@ -220,9 +211,9 @@ class ClusterKeyDistributor:
 
         Raises WrongKeyError if `cluster-key-file` lacks the key whose id the Raft log records.
         """
-        announced = self._state().cluster_key
+        announced = self.state().cluster_key
         if announced is None:
-            if self._node.leadership.is_ready:
+            if self.node.leadership.is_ready:
                 await self._create_and_announce_key()
             return
         if self._verified is announced or self._may_be_outdated_key_record(announced):
@@ -242,14 +233,14 @@ class ClusterKeyDistributor:
         """Return whether `announced` may describe an old cluster key, because this node is still replaying the Raft log
         and its key file already holds a newer key.
         """
-        node, secret = self._node, self._secret
+        node, secret = self.node, self._secret
         if secret is None or secret.key_id in {announced.key_id, announced.former_id}:
             return False
         if node.is_behind_known_membership:
             return True
         # The first key in `cluster-key-file` differs from the current key. If this node has already reported that key
         # to the cluster, an operator added it for a coming rotation, so the Raft log's key is not outdated.
-        own = self._state().members.get(node.status().member_id)
+        own = self.state().members.get(node.status().member_id)
         is_next = own is not None and secret.key_id in own.key_ids
         if is_next and announced.key_id in secret.key_ids:
             return False
@@ -261,7 +252,7 @@ class ClusterKeyDistributor:
         With `cluster-key-file`, reread the file in case the key was added since, and raise WrongKeyError if it was not.
         Otherwise return None, so that the caller requests the key from another node.
         """
-        if self._configured is None:
+        if self.configured is None:
             _log.warning("the cluster has another key; requesting it")
             return None
         try:
@@ -270,37 +261,37 @@ class ClusterKeyDistributor:
             raise self._wrong_key_error(error) from error
 
     async def _install_verified_key(self, secret: ClusterKeyring, announced: ClusterKey) -> None:
-        if self._configured is None and (self._secret is None or secret.key_ids != self._secret.key_ids):
-            await self._runner(secret.store, self._path)
+        if self.configured is None and (self._secret is None or secret.key_ids != self._secret.key_ids):
+            await self.runner(secret.store, self.path)
         if self._secret is not None and self._secret.key_id != secret.key_id:
             _log.info("the cluster has another key", key_id=secret.key_id)
         self._secret, self._verified = secret, announced
         self._known.notify_all_waiters()
 
     async def _read_key_file(self) -> ClusterKeyring:
-        return await self._runner(ClusterKeyring.load, self._configured or self._path)
+        return await self.runner(ClusterKeyring.load, self.configured or self.path)
 
     def _wrong_key_error(self, error: SecretError) -> WrongKeyError:
-        return WrongKeyError(f"cluster-key-file {self._configured}: {error}")
+        return WrongKeyError(f"cluster-key-file {self.configured}: {error}")
 
     async def _create_and_announce_key(self) -> None:
         if self._secret is None:
             secret = ClusterKeyring.generate_random_key()
             # Save the new key to disk before publishing its id in the Raft log, so that a crash cannot lose a key that
             # is already in use.
-            await self._runner(secret.store, self._path)
+            await self.runner(secret.store, self.path)
             self._secret = secret
-        await self._announce(self._secret)
+        await self.announce(self._secret)
         _log.info("cluster key announced", key_id=self._secret.key_id)
 
     async def _request_key_from_peers(self, announced: ClusterKey) -> ClusterKeyring | None:
-        status = self._node.status()
-        others = [member.id for member in self._node.cluster if member.id != status.member_id]
+        status = self.node.status()
+        others = [member.id for member in self.node.cluster if member.id != status.member_id]
         # Request the cluster key from the Raft leader first, because the leader is the most likely to have it.
         others.sort(key=lambda member_id: member_id != status.leader_id)
         for member_id in others:
             try:
-                reply = await self._transport.call(member_id, CLUSTER_KEY_RPC_METHOD, timeout=_KEY_REQUEST_SECONDS_MAX)
+                reply = await self.transport.call(member_id, CLUSTER_KEY_RPC_METHOD, timeout=_KEY_REQUEST_SECONDS_MAX)
                 if reply.status != 200:
                     continue
                 secret = ClusterKeyring.from_peer_reply(reply.body)

@@ -13,6 +13,7 @@ import contextlib
 import secrets
 import time
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
@@ -149,6 +150,7 @@ class RecoveryUserStore:
         await propose(self._node, self._relays.state, Command(user_changes=changes))
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class RecoveryOperations:
     """Plans and begins point-in-time recoveries. These operations run on the node that received the request, which
     searches its own log and the archive for the target transaction or time.
@@ -156,22 +158,12 @@ class RecoveryOperations:
 
     TAG = "recovery"
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        relays: RelayStateMachine,
-        channel: Callable[[str], Channel],
-        forward: Forward,
-        sources: SourceStatus,
-        certificates: Callable[[], Iterable[CertificateState]],
-    ) -> None:
-        self._certificates = certificates
-        self._node = node
-        self._relays = relays
-        self._channel = channel
-        self._forward = forward
-        self._sources = sources
+    node: RaftDriver
+    relays: RelayStateMachine
+    channel: Callable[[str], Channel]
+    forward: Forward
+    sources: SourceStatus
+    certificates: Callable[[], Iterable[CertificateState]]
 
     @Route(
         "POST",
@@ -195,20 +187,20 @@ class RecoveryOperations:
             until = parse_time(request.until)
             received_until = await self._wait_for_received_up_to_time(request.channel, until)
         with contextlib.suppress(KingbusError):
-            await catch_up(self._node)
-        channel = self._channel(request.channel)
+            await catch_up(self.node)
+        channel = self.channel(request.channel)
         return await build_recovery_plan(
             channel,
             request,
-            addresses=addresses(channel.relay.state, self._node, self._relays.state),
-            certificates=self._certificates(),
+            addresses=addresses(channel.relay.state, self.node, self.relays.state),
+            certificates=self.certificates(),
             received_until=received_until,
         )
 
     @Route("GET", RECOVERIES_PATH, name="recoveries", role=AdminApiRole.READ, summary="The recoveries")
     def all(self) -> list[replies.RecoveryData]:
         """List all current point-in-time recoveries, sorted by name."""
-        return [self._describe_recovery(user) for user in iter_recovery_users(self._relays.state.users)]
+        return [self._describe_recovery(user) for user in iter_recovery_users(self.relays.state.users)]
 
     @Route(
         "POST",
@@ -225,7 +217,7 @@ class RecoveryOperations:
         whom the binary log ends there.
         """
         found = await self._find_recovery_stop_position(request)
-        if request.empties and self._channel(request.channel).relay.state.flavor != MARIADB:
+        if request.empties and self.channel(request.channel).relay.state.flavor != MARIADB:
             raise ConflictError(
                 "the option `empties` (sending empty transactions in place of skipped ones) is only for MariaDB",
                 hint="on MySQL, commit an empty transaction on the restored server for each GTID to skip",
@@ -237,13 +229,13 @@ class RecoveryOperations:
         kind = "recovery-without" if left_out else "recovery"
         name, password = f"{kind}-{secrets.token_hex(4)}", secrets.token_urlsafe(18)
         user = await trio.to_thread.run_sync(build_user_record, name, password)
-        user.channel = self._channel(request.channel).relay.state.channel
+        user.channel = self.channel(request.channel).relay.state.channel
         user.end.CopyFrom(end.to_record())
-        user.expires = int(read_voters_time(self._node)) + UNUSED_RECOVERY_EXPIRY_SECONDS
+        user.expires = int(read_voters_time(self.node)) + UNUSED_RECOVERY_EXPIRY_SECONDS
         user.left_out = left_out.encode() if left_out else b""
         user.empties = request.empties
         user.tables[:] = request.only or ()
-        await self._forward("POST", STORE_RECOVERY_PATH, user)
+        await self.forward("POST", STORE_RECOVERY_PATH, user)
         _log.info("recovery begun", name=name, file=end.file, position=end.position)
         return replies.NewRecoveryData(
             **dict(self._describe_recovery(user)),
@@ -259,8 +251,8 @@ class RecoveryOperations:
         received_until = None
         if request.until is not None:
             received_until = await self._wait_for_received_up_to_time(request.channel, request.until_seconds)
-        await catch_up(self._node)
-        channel = self._channel(request.channel)
+        await catch_up(self.node)
+        channel = self.channel(request.channel)
         log = await open_log_with_archive(channel.relay, channel.archive)
         if request.before is not None:
             return RecoveryEndAtTime(end=await find_recovery_stop_position(log, before=transactions(request.before)))
@@ -277,7 +269,7 @@ class RecoveryOperations:
         deadline = trio.current_time() + IDLE_SOURCE_WAIT_SECONDS_MAX
         while True:
             try:
-                status = await self._sources.receiver(channel)
+                status = await self.sources.receiver(channel)
             except KingbusError:
                 return None
             text = status.get("received_until")
@@ -289,7 +281,7 @@ class RecoveryOperations:
             is_known = found is not None and found >= until
             if is_known or not is_just_over or status["status"] != "running":
                 return found
-            files = self._channel(channel).relay.state.files
+            files = self.channel(channel).relay.state.files
             if files and get_last_commit_timestamp(files[-1]) > until + 1:
                 # Stop waiting, because a later transaction already proves that everything up to `until` has arrived.
                 return found
@@ -301,16 +293,16 @@ class RecoveryOperations:
         """Ask the leader to set the time at which a point-in-time recovery expires. Does nothing if there is no such
         recovery.
         """
-        await self._forward("PUT", STORE_RECOVERY_PATH, {"name": name, "expires": expires})
+        await self.forward("PUT", STORE_RECOVERY_PATH, {"name": name, "expires": expires})
 
     async def remove(self, name: str) -> None:
         """Ask the leader to remove a point-in-time recovery and its user. Raises NotFoundError."""
-        await self._forward("DELETE", RECOVERIES_PATH, {"name": name})
+        await self.forward("DELETE", RECOVERIES_PATH, {"name": name})
 
     def _describe_recovery(self, user: User) -> replies.RecoveryData:
-        names = {number: name for name, number in self._relays.state.channels.items()}
+        names = {number: name for name, number in self.relays.state.channels.items()}
         channel = names.get(user.channel, "")
-        of_channel = self._channel(channel).relay.state
+        of_channel = self.channel(channel).relay.state
         return replies.RecoveryData(
             name=user.name,
             user=user.name,
@@ -321,7 +313,7 @@ class RecoveryOperations:
                 file=user.end.file_name,
                 position=user.end.position,
             ),
-            addresses=addresses(of_channel, self._node, self._relays.state),
+            addresses=addresses(of_channel, self.node, self.relays.state),
             expires=schema.time_text(user.expires),
             without=format_gtids_as_list(decode_cached_gtid_set(user.left_out)) if user.left_out else [],
             empties=user.empties,

@@ -6,6 +6,7 @@ this node sees the change. If there is no leader, it waits for twice the electio
 
 import json
 from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
@@ -71,6 +72,7 @@ class _LeaderOutcomeUnknownError(KingbusError):
     """A request was sent to the leader, but it is unknown whether the leader has performed it."""
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class LeaderRequestForwarder:
     """Forwards admin requests to the Raft leader, and executes the forwarded requests when this node is the leader.
 
@@ -78,28 +80,18 @@ class LeaderRequestForwarder:
     briefly until a new cluster has generated its server id and UUID.
     """
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        relays: RelayStateMachine,
-        transport: Transport,
-        election_timeout: float,
-        channel: Callable[[str], Channel],
-        has_identity: Callable[[], Awaitable[bool]] | None,
-    ) -> None:
-        self._node = node
-        self._relays = relays
-        self._transport = transport
-        self._election_timeout = election_timeout
-        self._channel = channel
-        self._has_identity = has_identity
-        self.node_ended = trio.Event()
-        """Set when this node shuts down and stops applying Raft log entries. A forwarded request then stops waiting for
-        its change to be applied here.
-        """
-        self.known: dict[tuple[str, str], ForwardedLeaderOperation] = {}
-        """The operations that a leader performs, keyed by method and path."""
+    node: RaftDriver
+    relays: RelayStateMachine
+    transport: Transport
+    election_timeout: float
+    channel: Callable[[str], Channel]
+    has_identity: Callable[[], Awaitable[bool]] | None
+    node_ended: trio.Event = field(default_factory=trio.Event, init=False)
+    """Set when this node shuts down and stops applying Raft log entries. A forwarded request then stops waiting for
+    its change to be applied here.
+    """
+    known: dict[tuple[str, str], ForwardedLeaderOperation] = field(default_factory=dict, init=False)
+    """The operations that a leader performs, keyed by method and path."""
 
     def register(self, operations: Iterable[AdminOperation]) -> None:
         """Remember the admin operations that run on the Raft leader (`ForwardedLeaderOperation`), so that forwarded
@@ -122,9 +114,9 @@ class LeaderRequestForwarder:
         unknown fields unchecked.
         """
         if isinstance(body, Message):
-            require_command_version(self._node, self._relays.state, min_format_version_for_message(body))
+            require_command_version(self.node, self.relays.state, min_format_version_for_message(body))
             body = packed(body)
-        seconds_left = 2 * self._election_timeout
+        seconds_left = 2 * self.election_timeout
         deadline = trio.current_time() + FORWARDED_CALL_SECONDS_MAX
         operation = self.known.get((method, path))
         unknown: _LeaderOutcomeUnknownError | None = None
@@ -161,7 +153,7 @@ class LeaderRequestForwarder:
         Return (False, reason) if the request was certainly not executed; the reason says why the leader was
         unreachable, or is None. Raises _OutcomeUnknownError if it may have been executed.
         """
-        status = self._node.status()
+        status = self.node.status()
         if status.is_displaced:
             raise UnavailableError(
                 "another process answers at this member's peer-url, so this node may be a clone",
@@ -169,7 +161,7 @@ class LeaderRequestForwarder:
                 code=NODE_DISPLACED,
             )
         if status.leader_id == status.member_id:
-            if not self._node.leadership.is_ready:
+            if not self.node.leadership.is_ready:
                 return False, None
             if is_anonymous_request():
                 self._reject_anonymous_if_auth_required()
@@ -206,7 +198,7 @@ class LeaderRequestForwarder:
         """
         await trio.sleep(_SLOW_REPLY_SECONDS)
         while True:
-            status = self._node.status()
+            status = self.node.status()
             if status.leader_id not in {0, leader_id}:
                 if is_read:
                     return False, None
@@ -223,7 +215,7 @@ class LeaderRequestForwarder:
             fields["anonymous"] = True
         request = json.dumps(fields).encode()
         try:
-            reply = await self._transport.call(
+            reply = await self.transport.call(
                 leader_id, FORWARD_RPC_METHOD, request, timeout=FORWARDED_CALL_SECONDS_MAX, pooled=True
             )
         except PeerUnreachableError as error:
@@ -262,14 +254,14 @@ class LeaderRequestForwarder:
 
     def _reject_anonymous_if_auth_required(self) -> None:
         """Refuse a request without credentials, on the leader, if the cluster requires credentials."""
-        present = {member.id for member in self._node.cluster}
-        if derive_cluster_authentication(self._relays.state.members, present).required:
+        present = {member.id for member in self.node.cluster}
+        if derive_cluster_authentication(self.relays.state.members, present).required:
             raise UnauthorizedError("this needs a bearer token, or a name and a password", hint=CLUSTER_NEEDS_AUTH_HINT)
 
     def _applied_state_for_request(self, body: Any) -> AppliedRaftState:
         name = body.get("channel", "") if isinstance(body, dict) else ""
         return AppliedRaftState(
-            cluster=self._node.cluster, cluster_wide_state=self._relays.state, channel=self._channel(name).relay.state
+            cluster=self.node.cluster, cluster_wide_state=self.relays.state, channel=self.channel(name).relay.state
         )
 
     async def _did_first_attempt_succeed(
@@ -288,7 +280,7 @@ class LeaderRequestForwarder:
         with trio.move_on_after(LOCAL_APPLY_WAIT_SECONDS_MAX):
             # Stop waiting when this node shuts down, because a member that was removed at its own request applies no
             # further entries.
-            await race(self.node_ended.wait, partial(self._node.wait_until_index_applied, index))
+            await race(self.node_ended.wait, partial(self.node.wait_until_index_applied, index))
             return
         if is_read:
             raise UnavailableError(
@@ -304,12 +296,12 @@ class LeaderRequestForwarder:
         """Perform a request that another member has forwarded to this leader, and return the encoded answer."""
         request = json.loads(body)
         try:
-            if not self._node.leadership.is_ready:
-                raise NotLeaderError(self._node.status().leader_id)
+            if not self.node.leadership.is_ready:
+                raise NotLeaderError(self.node.status().leader_id)
             if request.get("anonymous"):
                 self._reject_anonymous_if_auth_required()
             data = await self._perform_as_leader(request["method"], request["path"], request["body"])
-            index = self._relays.applied_index
+            index = self.relays.applied_index
             answer = {"status": 200, "body": {"data": data}, "applied_index": index}
         except (NotLeaderError, ProposalDroppedError) as error:
             answer = {"status": _STATUS_NOT_LEADER, "body": body_of(error), "applied_index": 0}
@@ -318,7 +310,7 @@ class LeaderRequestForwarder:
             message = f"the outcome is unknown: {error}"
             answer = {"status": status, "body": {"message": message}, "applied_index": 0}
         except KingbusError as error:
-            index = self._relays.applied_index
+            index = self.relays.applied_index
             answer = {"status": status_of(error), "body": body_of(error), "applied_index": index}
         except Exception:  # noqa: BLE001 - a request's error ends that request only
             _log.exception("forwarded request failed", caller=f"{caller:x}", path=request["path"])
@@ -339,13 +331,13 @@ class LeaderRequestForwarder:
         name, body = _split_channel_from_body(body)
         if name and not operation.accepts_channel_name:
             raise BadRequestError(f"{method} {path} takes no channel")
-        if operation.accepts_channel_name and self._has_identity and not await self._has_identity():
+        if operation.accepts_channel_name and self.has_identity and not await self.has_identity():
             raise UnavailableError(
                 "the cluster is still starting, and has not generated its server id and UUID yet",
                 hint="repeating is safe",
             )
         # Look up the channel first, so that an unknown channel is reported before a malformed body.
-        self._channel(name)
+        self.channel(name)
         request = validated(operation.body, body) if operation.body is not None else None
         try:
             subject = operation.get_handler_object(name)
@@ -357,7 +349,7 @@ class LeaderRequestForwarder:
             raise
 
     def _require_peer_port(self) -> None:
-        own = self._node.cluster.get(self._node.status().member_id)
+        own = self.node.cluster.get(self.node.status().member_id)
         if own is not None and not own.has_peer_port:
             raise ConflictError(
                 "this node has no peer port: it was started with --source, as a standalone node",

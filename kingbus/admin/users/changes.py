@@ -10,7 +10,7 @@ import secrets
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
@@ -79,27 +79,19 @@ def _are_users_dropped(applied: AppliedRaftState, body: Any) -> bool:
     return body["action"] == "drop" and not left
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class LeaderUserStore:
     """The operations with which the leader validates changes to user accounts and writes them to the Raft log."""
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        relays: RelayStateMachine,
-        keys: ClusterKeyDistributor,
-        audit: AuditLogWriter,
-        revoke_certificates: Callable[[Collection[str]], Awaitable[None]],
-    ) -> None:
-        self.revoke_certificates = revoke_certificates
-        self._audit = audit
-        self._keys = keys
-        self._node = node
-        self._relays = relays
-        self.lock = trio.Lock()
-        """Held from validating an account change until it is in the Raft log, so that two concurrent requests cannot,
-        for example, both create the same user.
-        """
+    node: RaftDriver
+    relays: RelayStateMachine
+    keys: ClusterKeyDistributor
+    audit: AuditLogWriter
+    revoke_certificates: Callable[[Collection[str]], Awaitable[None]]
+    lock: trio.Lock = field(default_factory=trio.Lock, init=False)
+    """Held from validating an account change until it is in the Raft log, so that two concurrent requests cannot,
+    for example, both create the same user.
+    """
 
     @ForwardedLeaderOperation(
         "PUT",
@@ -113,15 +105,15 @@ class LeaderUserStore:
         skipped, as with IF EXISTS.
         """
         async with self.lock:
-            before = dict(self._relays.state.users) if request.tables is not None else {}
-            change = plan_user_changes(self._relays.state, request)
+            before = dict(self.relays.state.users) if request.tables is not None else {}
+            change = plan_user_changes(self.relays.state, request)
             if change.changes is not None:
                 self.validate_tables_and_queries_as(change.changes.users)
                 if request.queries:
                     self._check_password_key_is_current(change.changes.users[0].queries)
                 # Revoke first, because a repeated request would no longer find a dropped user.
-                await self.revoke_certificates(list_names_losing_certificates(self._relays.state.users, change.changes))
-                await propose(self._node, self._relays.state, Command(user_changes=change.changes))
+                await self.revoke_certificates(list_names_losing_certificates(self.relays.state.users, change.changes))
+                await propose(self.node, self.relays.state, Command(user_changes=change.changes))
                 _log.info("users changed", action=request.action, users=",".join(request.names))
         for user in change.changes.users if change.changes is not None else ():
             if (old := before.get(get_user_account_key(user))) is not None:
@@ -139,16 +131,16 @@ class LeaderUserStore:
 
     async def _record(self, who: str, action: str, **fields: str) -> None:
         details = redact_request_body(json.dumps(fields).encode())
-        await self._audit.record_request(who=who, address="", action=action, details=details)
+        await self.audit.record_request(who=who, address="", action=action, details=details)
 
     @ForwardedLeaderOperation("PUT", FIRST_ADMIN_PATH)
     async def store_first_admin(self, body: object) -> str:
         """Take a member's `auth.first-admin`, unless the cluster has taken one before."""
         user = unpacked(body, User())
         async with self.lock:
-            if not self._relays.state.had_first_admin:
-                changes = plan_first_admin(self._relays.state, user)
-                await propose(self._node, self._relays.state, Command(user_changes=changes))
+            if not self.relays.state.had_first_admin:
+                changes = plan_first_admin(self.relays.state, user)
+                await propose(self.node, self.relays.state, Command(user_changes=changes))
                 if changes.users:
                     _log.info("first administrator created", user=user.name)
                 else:
@@ -162,10 +154,10 @@ class LeaderUserStore:
         users = {get_user_account_key(user): user for user in changed if capture.has_tables_or_queries_as(user)}
         if not users:
             return
-        capture.enforce_table_patterns_size_limit({**self._relays.state.users, **users}.values())
+        capture.enforce_table_patterns_size_limit({**self.relays.state.users, **users}.values())
         for user in users.values():
             capture.reject_incompatible_user_rights(user)
-        for number, log in self._relays.channels.items():
+        for number, log in self.relays.channels.items():
             if (source := log.state.source_config) is not None:
                 capture.reject_relay_account_as_queries_as(users.values(), number, source.user)
 
@@ -176,7 +168,7 @@ class LeaderUserStore:
         The rotation may already have re-encrypted all stored passwords, so this one would become unreadable once the
         former key is dropped.
         """
-        announced = self._relays.state.cluster_key
+        announced = self.relays.state.cluster_key
         if announced is not None and not account.login and announced.key_id != account.password.key_id:
             raise UnavailableError(
                 "the user was not saved, because the cluster's encryption key was rotated while "
@@ -189,10 +181,10 @@ class LeaderUserStore:
         cluster key.
         """
         async with self.lock:
-            state, secret = self._relays.state, self._keys.secret
+            state, secret = self.relays.state, self.keys.secret
             users = list(capture.reencrypt_queries_as_passwords(state.users.values(), secret)) if secret else []
             if users:
-                await propose(self._node, state, Command(user_changes=UserChanges(users=users)))
+                await propose(self.node, state, Command(user_changes=UserChanges(users=users)))
 
 
 def _describe_tables(user: User) -> str:

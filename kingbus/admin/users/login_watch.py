@@ -6,7 +6,7 @@ when it or the source is new, and then rarely, because refused passwords can loc
 
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass, field
 from typing import Final
 
 import trio
@@ -54,36 +54,27 @@ class LoginRecord:
         self.due_at = now + pause
 
 
+@dataclass(eq=False, repr=False)
 class SourceLoginWatch:
     """Follows the logins of one channel's accounts for `--queries-as`. Call `look` every few seconds."""
 
-    def __init__(
-        self,
-        relay: ChannelBinlogReader,
-        access: SourceProxyConnector,
-        *,
-        channel_name: Callable[[], str],
-        users: Callable[[], Collection[User]],
-        forward: Forward,
-        is_leader: Callable[[], bool],
-        is_pulling: Callable[[], bool],
-    ) -> None:
-        self._relay = relay
-        self._access = access
-        self._channel_name = channel_name
-        self._users = users
-        self._forward = forward
-        self._is_leader = is_leader
-        self._is_pulling = is_pulling
-        self._records: dict[str, LoginRecord] = {}
+    relay: ChannelBinlogReader
+    access: SourceProxyConnector
+    _: KW_ONLY
+    channel_name: Callable[[], str]
+    users: Callable[[], Collection[User]]
+    forward: Forward
+    is_leader: Callable[[], bool]
+    is_pulling: Callable[[], bool]
+    _records: dict[str, LoginRecord] = field(default_factory=dict, init=False)
 
     def _list_logins(self) -> list[tuple[str, User, QueryForwardingAccount]]:
         """List the users with `--queries-as`, each with the key of its account at the current source.
 
         A user who is bound to no channel counts for a named one only after a login there.
         """
-        state = self._relay.state
-        users = [each for each in self._users() if each.channel in {0, state.channel} and each.HasField("queries")]
+        state = self.relay.state
+        users = [each for each in self.users() if each.channel in {0, state.channel} and each.HasField("queries")]
         if not users or (server := current_source_server(state)) is None:
             return []
         accounts = ((each, user_from_stored_record(each).query_forwarding_account) for each in users)
@@ -94,7 +85,7 @@ class SourceLoginWatch:
         return [
             describe_source_login(
                 user,
-                self._channel_name() if user.channel else "",
+                self.channel_name() if user.channel else "",
                 "refused",
                 record.refusal,
                 record.is_account_unusable,
@@ -119,24 +110,24 @@ class SourceLoginWatch:
 
     async def look(self) -> None:
         """Test the accounts that are due if this node leads. Otherwise tell the leader of this node's logins."""
-        outcomes = self._access.take_login_outcomes()
-        if not self._is_leader():
+        outcomes = self.access.take_login_outcomes()
+        if not self.is_leader():
             self._records.clear()
             if outcomes:
-                body = {"channel": self._channel_name(), "outcomes": [[key, *each] for key, each in outcomes.items()]}
+                body = {"channel": self.channel_name(), "outcomes": [[key, *each] for key, each in outcomes.items()]}
                 with suppress(KingbusError), trio.move_on_after(SOURCE_TEST_LOGIN_SECONDS_MAX):
-                    await self._forward("POST", _OUTCOMES_PATH, body, wait=False)
+                    await self.forward("POST", _OUTCOMES_PATH, body, wait=False)
             return
         self._note(outcomes)
         logins = self._list_logins()
         self._records = {key: self._records.get(key) or LoginRecord() for key, _, _ in logins}
         for key, _, account in logins:
-            if trio.current_time() >= self._records[key].due_at and self._is_pulling():
+            if trio.current_time() >= self._records[key].due_at and self.is_pulling():
                 self._records[key].due_at = trio.current_time() + UNUSABLE_PAUSE_SECONDS
                 await self._test(account)
 
     async def _test(self, account: QueryForwardingAccount) -> None:
-        access, options = self._access, ClientSessionOptions()
+        access, options = self.access, ClientSessionOptions()
         with suppress(MySQLError):
             server = access.require_current_source()
             (await access.open_proxy_connection(server, account, options, SOURCE_TEST_LOGIN_SECONDS_MAX)).close()

@@ -7,7 +7,7 @@ This module must not depend on how anything is replicated.
 """
 
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 
 from kingbus import log
 from kingbus.accounts.users import matches_stored_password, stored_fast_auth_digest
@@ -211,31 +211,24 @@ class StoredReplicaLoginPassword:
         return False
 
 
+@dataclass(eq=False, repr=False)
 class SourceConfigInitializer:
     """Copies a channel's `source` settings from the configuration file into the Raft log at the first start, and
     afterwards warns if the file and the log differ.
+
+    It keeps the channel's configured `settings`, and the objects that compare them with the Raft log (`described`)
+    and write them to it (`source`).
     """
 
-    def __init__(
-        self,
-        settings: ChannelSettings,
-        *,
-        node: RaftDriver,
-        described: DescribedSource,
-        source: SourceOperations,
-        keys: ClusterKeyDistributor,
-    ) -> None:
-        """Keep the channel's configured `settings`, and the objects that compare them with the Raft log (`described`)
-        and write them to it (`source`).
-        """
-        self._settings = settings
-        self._node = node
-        self._described = described
-        self._source = source
-        self._keys = keys
-        self._is_stored = False
-        self._refusal = ""
-        self._difference_logged = ""
+    settings: ChannelSettings
+    _: KW_ONLY
+    node: RaftDriver
+    described: DescribedSource
+    source: SourceOperations
+    keys: ClusterKeyDistributor
+    _is_stored: bool = field(default=False, init=False)
+    _refusal: str = field(default="", init=False)
+    _difference_logged: str = field(default="", init=False)
 
     async def store_initial_settings(self) -> None:
         """On the leader, write the configuration file's source settings to the Raft log if the log has never had a
@@ -243,23 +236,23 @@ class SourceConfigInitializer:
 
         A standalone node's command line also changes a source that is already stored, once for each start.
         """
-        configured = self._settings.source
-        if not self._node.leadership.is_ready:
+        configured = self.settings.source
+        if not self.node.leadership.is_ready:
             return
-        await self._source.record_trial_restore()
-        await self._source.release_held_semi_sync()
+        await self.source.record_trial_restore()
+        await self.source.release_held_semi_sync()
         if configured is None:
             return
-        await self._keys.wait_for_cluster_key()
-        given = self._settings.source_password
+        await self.keys.wait_for_cluster_key()
+        given = self.settings.source_password
         password = given.reveal() if given is not None else ""
-        if self._source.has_never_stored_source:
-            if given is None and self._settings.source_password_file:
+        if self.source.has_never_stored_source:
+            if given is None and self.settings.source_password_file:
                 return  # The file is missing. `source_topic` stores the source once a majority has the password.
-            await self._source.store_initial_source(configured, password)
-        elif self._settings.overrides_stored_settings and not self._is_stored:
+            await self.source.store_initial_source(configured, password)
+        elif self.settings.overrides_stored_settings and not self._is_stored:
             try:
-                await self._source.apply_command_line(self._named_settings(configured), password)
+                await self.source.apply_command_line(self._named_settings(configured), password)
             except (BadRequestError, ConflictError) as error:
                 self._refusal = error.explain()
         self._is_stored = True
@@ -271,11 +264,11 @@ class SourceConfigInitializer:
 
     def _named_settings(self, configured: SourceConfig) -> SourceConfig:
         """Return the settings that a standalone node's command line names. All others are empty."""
-        mode = configured.mode if self._settings.names_mode else ""
+        mode = configured.mode if self.settings.names_mode else ""
         return SourceConfig(addresses=configured.addresses, user=configured.user, flavor=configured.flavor, mode=mode)
 
     def _describe_command_line_mismatch(self, configured: SourceConfig) -> str:
-        if not self._is_stored or not self._source.find_command_line_changes(self._named_settings(configured)):
+        if not self._is_stored or not self.source.find_command_line_changes(self._named_settings(configured)):
             return ""
         if self._refusal:
             return f"source: the stored settings stay, because those of the command line are refused: {self._refusal}"
@@ -285,13 +278,13 @@ class SourceConfigInitializer:
         """Return a warning if the source settings in the configuration file differ from the settings in the Raft log.
         Otherwise return an empty string.
         """
-        settings = self._settings
+        settings = self.settings
         if settings.source is None or settings.applies_changes:
             return ""
         if settings.overrides_stored_settings:
             return self._describe_command_line_mismatch(settings.source)
         wanted = list_values(settings.source)
-        text = self._described.describe_difference(wanted, settings.source_password_file, expects_failovers=False)
+        text = self.described.describe_difference(wanted, settings.source_password_file, expects_failovers=False)
         return text and f"{settings.config_key_prefix}source: {text}"
 
 

@@ -5,6 +5,7 @@ values on the recovered server, and that their parent rows exist.
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
+from dataclasses import KW_ONLY, dataclass, field
 from functools import cache
 from itertools import chain
 from typing import Final
@@ -45,47 +46,40 @@ def find_oldest_transactions(history: StoredBinlogApiClient, gtids: GtidSet) -> 
     return history.find_oldest_in_gtid_set(asked, limit=SAMPLED_TRANSACTIONS_MAX)[0]
 
 
+@dataclass(eq=False, repr=False)
 class RecoveredRowsCheck:
     """Checks that the tables of a recovered server show no effects of the unwanted transactions, which the recovery
     skipped or stopped before. `wanted` selects the tables to check.
 
     The methods yield warnings, and raise KingbusError and sqlite3.Error.
+
+    It checks the recovered server `target`. The callback `precedes` tells whether the restored backup is
+    known to be older than a given transaction.
     """
 
-    def __init__(
-        self,
-        history: StoredBinlogApiClient,
-        target: RestoredServer,
-        wanted: Callable[[QualifiedTableName], bool],
-        *,
-        has_backup: bool,
-        precedes: Callable[[BinlogSearchResult], bool],
-    ) -> None:
-        """Prepare to check the recovered server `target`. The callback `precedes` tells whether the restored backup is
-        known to be older than a given transaction.
-        """
-        self.backfill_file: str | None = None
-        """The path of a file with the keys of the recovered rows that a later data migration missed, so that the
-        operator can migrate those rows by hand. None if no such file was written.
-        """
-        self._precedes = precedes
-        self.rows: Counter[QualifiedTableName] = Counter()
-        """For each table, the number of rows that have been checked on the recovered server."""
-        self._history = history
-        self._target = target
-        self._wanted = wanted
-        self._has_backup = has_backup
+    history: StoredBinlogApiClient
+    target: RestoredServer
+    wanted: Callable[[QualifiedTableName], bool]
+    _: KW_ONLY
+    has_backup: bool
+    precedes: Callable[[BinlogSearchResult], bool]
+    backfill_file: str | None = field(default=None, init=False)
+    """The path of a file with the keys of the recovered rows that a later data migration missed, so that the
+    operator can migrate those rows by hand. None if no such file was written.
+    """
+    rows: Counter[QualifiedTableName] = field(default_factory=Counter, init=False)
+    """For each table, the number of rows that have been checked on the recovered server."""
 
     def warn_if_stop_transaction_applied(self, gtid: GtidSet, *, compares_rows: bool) -> Iterator[str]:
         """Yield warnings if the recovered server's data shows the effects of the transaction `gtid`, before which the
         recovery was to stop (`--before`). The backup may already have contained that transaction.
         """
-        found = find_oldest_transactions(self._history, gtid) if self._has_backup else []
+        found = find_oldest_transactions(self.history, gtid) if self.has_backup else []
         tables = _RenamedTableResolver(
-            self._target, found, DdlTimeline(), lambda table: compares_rows and self._wanted(table)
+            self.target, found, DdlTimeline(), lambda table: compares_rows and self.wanted(table)
         )
         with closing(UnwantedRowChangeCollector(tables.find_table_and_decoder)) as touched:
-            self._history.stream_transactions(found, touched)
+            self.history.stream_transactions(found, touched)
             yield from self._warn_of_emptied_tables(touched)
             for structure in touched.structures.values():
                 yield from self._warn_of_differing_rows(touched, structure, set(), found[0])
@@ -98,7 +92,7 @@ class RecoveredRowsCheck:
 
         `applied` are all other transactions up to the recovery's target.
         """
-        history, target, summary = self._history, self._target, SelectionSummary()
+        history, target, summary = self.history, self.target, SelectionSummary()
         found = history.find_selected_transactions(TransactionSelection(gtids=gtids), summary, GtidSet())
         timeline = read_ddl_timeline(
             history,
@@ -113,8 +107,8 @@ class RecoveredRowsCheck:
                 "the tables that the skipped transactions changed could not be followed through "
                 f"later DDL: {timeline.unseen}"
             )
-        tables = _RenamedTableResolver(target, found, timeline, self._wanted)
-        present = set(filter(self._wanted, target.list_user_tables()))
+        tables = _RenamedTableResolver(target, found, timeline, self.wanted)
+        present = set(filter(self.wanted, target.list_user_tables()))
         with closing(UnwantedRowChangeCollector(tables.find_table_and_decoder)) as touched:
             history.stream_transactions(found, touched)
             yield from self._warn_of_emptied_tables(touched)
@@ -130,7 +124,7 @@ class RecoveredRowsCheck:
                     for structure in touched.structures.values()
                 )
                 self.backfill_file = write_rows_to_json_file("backfill", chain.from_iterable(rows))
-        for table in filter(self._wanted, touched.unread):
+        for table in filter(self.wanted, touched.unread):
             yield (
                 f"the rows of {escape_and_truncate(str(table))} that the mistake touched could "
                 f"not be compared with the recovered server: {touched.unread[table]}"
@@ -160,8 +154,8 @@ class RecoveredRowsCheck:
                 )
 
     def _warn_of_emptied_tables(self, touched: UnwantedRowChangeCollector) -> Iterator[str]:
-        for gtid, statement in touched.removals if self._has_backup else ():
-            if gone := _list_emptied_tables(self._target, statement, self._wanted):
+        for gtid, statement in touched.removals if self.has_backup else ():
+            if gone := _list_emptied_tables(self.target, statement, self.wanted):
                 yield (
                     f"{format_first_names(gone)} is empty or absent as if {gtid} had been applied. The backup may have "
                     "been running while that transaction was committed, as with a dump that took no snapshot"
@@ -179,13 +173,13 @@ class RecoveredRowsCheck:
 
         Also warn of rows that lack their foreign key parent, if both tables are in `related`.
         """
-        lookup = RestoredServerRowLookup(self._target.query_with_long_timeout, structure)
+        lookup = RestoredServerRowLookup(self.target.query_with_long_timeout, structure)
         keys = [
             key
             for key in (*structure.foreign_keys_to_parents, *structure.foreign_keys_from_children)
             if {key.child_table, key.parent_table} <= related
         ]
-        results = touched.iter_written_row_batches(structure.table) if self._has_backup else iter(())
+        results = touched.iter_written_row_batches(structure.table) if self.has_backup else iter(())
         are_there = (not any(lookup.find_unrestored_rows(rows)) for rows in results)
         if next(are_there, False) and all(are_there):
             yield (
@@ -210,7 +204,7 @@ class RecoveredRowsCheck:
                         f"{escape_and_truncate(str(key.parent_table))}, such as the rows that refer to the key {value}"
                     )
                     return
-        if self._has_backup and touched.is_keyless_with_only_deletes(structure.table) and not self._precedes(first):
+        if self.has_backup and touched.is_keyless_with_only_deletes(structure.table) and not self.precedes(first):
             count = f"SELECT COUNT(*) FROM {structure.table.sql}"  # noqa: S608
             yield (
                 f"{escape_and_truncate(str(structure.table))} has no key, so its rows do not show whether the backup "
@@ -230,7 +224,7 @@ class RecoveredRowsCheck:
         children = {key.child_table for key in touched.orphaned if key.on_delete_rule} - touched.structures.keys()
         for _, statement in touched.removals:
             children.update(filter(statement.may_change_table, present))
-        keys = [key for key in self._target.list_foreign_keys() if key.on_delete_rule and key not in touched.orphaned]
+        keys = [key for key in self.target.list_foreign_keys() if key.on_delete_rule and key not in touched.orphaned]
         found: dict[QualifiedTableName, QualifiedTableName] = {}
         below = {child: child for child in children & present}
         while below := {

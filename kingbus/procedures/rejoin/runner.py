@@ -61,8 +61,6 @@ from kingbus.texts import (
     quote_shell_word,
 )
 
-__all__ = ["FormerSourceRejoiner", "RejoinOptions", "ReseedRequiredError", "fence", "fence_and_detach_server"]
-
 JOURNAL_REQUEST_SECONDS_MAX: Final = 3.0
 _REPORTED_TABLES_MAX: Final = 20
 

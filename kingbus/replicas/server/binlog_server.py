@@ -37,7 +37,7 @@ from kingbus.replicas.server.client_wire import FINAL_PACKET_SEND_SECONDS_MAX
 from kingbus.replicas.server.context import BinlogDumpRunner
 from kingbus.replicas.server.session_rights import error_if_dump_not_allowed, pass_table_list_to_dump
 from kingbus.security.revocations import RevokedClientCertificates
-from kingbus.sql.queries import ServerProperties
+from kingbus.sql.session import ServerProperties
 
 STARTUP_WAIT_SECONDS_MAX = 2.0
 """How many seconds a request to open the MySQL listener waits for the server's main task, which may not be running yet

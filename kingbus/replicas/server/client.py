@@ -58,7 +58,8 @@ from kingbus.servers.statement_link import SessionEndedError
 from kingbus.servers.wire.driver import ClientSessionOptions
 from kingbus.sql.audit_text import describe_kill_for_audit
 from kingbus.sql.prepared import PreparedStatements
-from kingbus.sql.queries import Session, execute_sql_statement
+from kingbus.sql.queries import execute_sql_statement
+from kingbus.sql.session import Session
 
 CLIENT_IDLE_SECONDS_MAX = 28800.0
 """MySQL's wait_timeout: an idle connection is closed after this time."""

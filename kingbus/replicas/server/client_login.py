@@ -31,7 +31,7 @@ from kingbus.replicas.server.session_rights import revalidate_session_account
 from kingbus.replicas.wire.compressed_stream import CompressedStream
 from kingbus.replicas.wire.secure_stream import accept_tls
 from kingbus.security.requirement import ConnectionTlsProperties, secured
-from kingbus.sql.queries import Session
+from kingbus.sql.session import Session
 
 LOGIN_SECONDS_MAX = 10.0
 """The time limit for a login, like MySQL's connect_timeout."""

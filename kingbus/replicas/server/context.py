@@ -17,7 +17,7 @@ from kingbus.replicas.dump.request import DumpProgress, DumpRequest
 from kingbus.replicas.proxy.source_access import SourceProxyConnector
 from kingbus.replicas.wire.streams import ReplicaStreamWriter
 from kingbus.security.revocations import RevokedClientCertificates
-from kingbus.sql.queries import ServerProperties
+from kingbus.sql.session import ServerProperties
 
 
 class BinlogDumpRunner(Protocol):

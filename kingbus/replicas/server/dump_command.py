@@ -10,7 +10,7 @@ from kingbus.mysql.constants import MARIADB_SEND_ANNOTATE_ROWS, DumpFlag
 from kingbus.mysql.errors import gtid_mode_not_on_error, unknown_command_error
 from kingbus.replicas.dump.request import DumpRequest, decode_gtid_set, parse_mariadb_gtid_position
 from kingbus.replicas.server.served_properties import ClientVisibleProperties
-from kingbus.sql.queries import Session
+from kingbus.sql.session import Session
 from kingbus.texts import escape_and_truncate
 
 

@@ -41,8 +41,8 @@ from kingbus.servers.server_info import FILE_POSITION_MODE
 from kingbus.servers.session_plan import address_to_report_to_source
 from kingbus.sql.administration import ClusterAdministration, SqlWarningNote
 from kingbus.sql.binlog_events import open_binlog_events
-from kingbus.sql.queries import BinlogEventPages, BinlogEventRow
 from kingbus.sql.replica_status import ReplicaStatusValues
+from kingbus.sql.session import BinlogEventPages, BinlogEventRow
 from kingbus.sql.source_list import ReplicaFailoverNode
 from kingbus.state.by_position import gtids_by_position
 from kingbus.state.copies import format_copies

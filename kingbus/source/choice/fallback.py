@@ -4,6 +4,7 @@ connection that was opened in advance.
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 import trio
@@ -35,6 +36,7 @@ ConnectionWithInfo: TypeAlias = tuple[SourceConnection, SourceInfo]
 SpareConnectionGetter: TypeAlias = Callable[[], Awaitable[SourceConnection | None]]
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class SpareConnectionFallback:
     """Gets a connection to the source by trying a new login and, if that fails or hangs, a spare connection that was
     opened in advance.
@@ -43,20 +45,13 @@ class SpareConnectionFallback:
     fails.
     """
 
-    def __init__(
-        self,
-        *,
-        log_in: Callable[[], Awaitable[SourceConnection]],
-        take_spare: SpareConnectionGetter,
-        ask: Callable[[SourceConnection], Awaitable[ConnectionWithInfo]],
-    ) -> None:
-        self._log_in = log_in
-        self._take_spare = take_spare
-        self._ask = ask
-        self.is_short = False
-        """Whether the source seems short of free connections, because it reported "Too many connections" or a spare
-        connection had to be used.
-        """
+    log_in: Callable[[], Awaitable[SourceConnection]]
+    take_spare: SpareConnectionGetter
+    ask: Callable[[SourceConnection], Awaitable[ConnectionWithInfo]]
+    is_short: bool = field(default=False, init=False)
+    """Whether the source seems short of free connections, because it reported "Too many connections" or a spare
+    connection had to be used.
+    """
 
     async def _log_in_retrying_max_connections(self, head_start: trio.CancelScope) -> SourceConnection:
         """Log in at the source, retrying for up to `MAX_CONNECTIONS_RETRY_SECONDS` on "Too many connections". That
@@ -65,7 +60,7 @@ class SpareConnectionFallback:
         give_up_at = trio.current_time() + MAX_CONNECTIONS_RETRY_SECONDS
         while True:
             try:
-                return await self._log_in()
+                return await self.log_in()
             except ServerError as error:
                 if not error.is_full or trio.current_time() >= give_up_at:
                     raise
@@ -86,20 +81,20 @@ class SpareConnectionFallback:
             with head_start:
                 await trio.sleep_forever()
             with taking:
-                spare = await self._take_spare()
+                spare = await self.take_spare()
             if spare is not None:
                 self.is_short = True
                 reason = str(failures[0]) if failures else "no new login has succeeded yet"
                 _log.info("using a spare connection", reason=reason)
                 with suppress(KingbusError):
-                    opened.append(await self._ask(spare))
+                    opened.append(await self.ask(spare))
                     nursery.cancel_scope.cancel()
 
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(try_spare_connection)
                 try:
-                    opened.append(await self._ask(await self._log_in_retrying_max_connections(head_start)))
+                    opened.append(await self.ask(await self._log_in_retrying_max_connections(head_start)))
                     nursery.cancel_scope.cancel()
                 except KingbusError as error:
                     failures.append(error)

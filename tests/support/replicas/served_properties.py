@@ -12,8 +12,8 @@ from kingbus.mysql.resultset import CellValue
 from kingbus.relay.log_end import BinlogStopPosition
 from kingbus.sql.admin_statements import UserStatement
 from kingbus.sql.administration import SourceSettingsChange, SqlWarningNote
-from kingbus.sql.queries import BinlogEventPages, BinlogEventRow, ProcessRow, RegisteredReplica, Session
 from kingbus.sql.replica_status import ReplicaStatusValues
+from kingbus.sql.session import BinlogEventPages, BinlogEventRow, ProcessRow, RegisteredReplica, Session
 from kingbus.sql.source_list import ReplicaFailoverNode
 
 UUID = "50b5308f-e4f4-11f1-a9f2-02fc00000001"

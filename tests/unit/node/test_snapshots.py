@@ -170,7 +170,7 @@ async def test_log_truncation_works_on_a_full_disk(open_stores):
         second = await feed.file()
         await feed.file()
         await same(cluster, "b")
-        cluster.members["b"].stores.snapshots._keep = full
+        cluster.members["b"].stores.snapshots.keep = full
         await feed.purge(second)
         await same(cluster, "b", "c")
 

@@ -19,7 +19,7 @@ from kingbus.replicas.dump.request import DumpProgress, DumpRequest
 from kingbus.retention.connectors import Connector
 from kingbus.retention.replica_needs import decode_retention_needs, encode_retention_needs
 from kingbus.retention.replica_tracker import ReplicaTracker, UnknownReplicaError
-from kingbus.sql.queries import Session
+from kingbus.sql.session import Session
 from tests.support.relay.purger import Answer, DefaultChannel, Rig
 from tests.support.replicas.served_properties import MemorySource
 

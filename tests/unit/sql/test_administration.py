@@ -15,8 +15,9 @@ from kingbus.accounts.users import (
 from kingbus.mysql.errors import MySQLError, access_denied_error
 from kingbus.sql.admin_statements import AccountSpecification, UserStatement
 from kingbus.sql.administration import SourceSettingsChange
-from kingbus.sql.queries import Session, execute_sql_statement
+from kingbus.sql.queries import execute_sql_statement
 from kingbus.sql.replica_status import ReplicaStatusValues
+from kingbus.sql.session import Session
 from tests.support.replicas.served_properties import MemoryAdministration, MemoryConnections, MemorySource, listed
 from tests.support.sql.sessions import ask, error, process, session
 

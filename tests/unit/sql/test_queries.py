@@ -7,8 +7,9 @@ import pytest
 from kingbus.mysql.constants import ServerStatus
 from kingbus.mysql.errors import MySQLError
 from kingbus.mysql.resultset import ResultSet
-from kingbus.sql.queries import RegisteredReplica, execute_sql_statement
+from kingbus.sql.queries import execute_sql_statement
 from kingbus.sql.replica_status import ReplicaStatusValues
+from kingbus.sql.session import RegisteredReplica
 from tests.support.replicas.served_properties import UUID, MemoryConnections, MemorySource
 from tests.support.sql.sessions import NOW, ask, error, process, session
 

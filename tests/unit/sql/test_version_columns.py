@@ -2,8 +2,9 @@
 
 import pytest
 
-from kingbus.sql.queries import Session, execute_sql_statement
+from kingbus.sql.queries import execute_sql_statement
 from kingbus.sql.replica_status import ReplicaStatusValues
+from kingbus.sql.session import Session
 from tests.support.replicas.served_properties import MemoryConnections, MemorySource
 from tests.support.sql.sessions import ask, session
 

@@ -6,6 +6,7 @@ the restored orders. Only the binlog shows that the ID now belongs to another cu
 
 import sqlite3
 from collections.abc import Iterator, Sequence
+from dataclasses import KW_ONLY, dataclass, field
 from itertools import islice
 from typing import Final
 
@@ -46,43 +47,36 @@ _RECORD_CURRENT_PARENT_SQL: Final = (
 )
 
 
+@dataclass(eq=False, repr=False)
 class ParentKeyReuseDetector:
     """Detects, for one foreign key, whether a key value that a row to restore refers to now belongs to a different
     parent row, as when a deleted customer's ID was reused.
 
     `places` lists the indexes of the foreign key's columns in the child table's row images.
+
+    It tracks the foreign key `key`. `moves` yields the changes of key values in the parent table, and is
+    not read until needed.
+
+    `moves_rows` says whether ON UPDATE CASCADE through this foreign key would change a child row's own primary key.
     """
 
-    def __init__(
-        self,
-        key: ForeignKey,
-        places: Sequence[int],
-        moves: Iterator[ParentKeyChange],
-        weights: KeyCollationNormalizer,
-        *,
-        moves_rows: bool,
-    ) -> None:
-        """Prepare to track the foreign key `key`. `moves` yields the changes of key values in the parent table, and is
-        not read until needed.
-
-        `moves_rows` says whether ON UPDATE CASCADE through this foreign key would change a child row's own primary key.
-        """
-        self._moves_rows = moves_rows
-        self.key = key
-        self.is_in_doubt = False
-        """Whether any child row to restore refers to a parent key that has since passed to another parent row."""
-        self.needs_parents_undone = False
-        """Whether some restored child row would refer to its original parent row only if the changes to the parent
-        table are undone as well.
-        """
-        self.unread = ""
-        """The reason why the parent table's changes could not be read from the binlog. It is empty if they were read,
-        or if no row to restore depends on them.
-        """
-        self._places = places
-        self._moves = moves
-        self._weights = weights
-        self._keys: sqlite3.Connection | None = None
+    key: ForeignKey
+    places: Sequence[int]
+    moves: Iterator[ParentKeyChange]
+    weights: KeyCollationNormalizer
+    _: KW_ONLY
+    moves_rows: bool
+    is_in_doubt: bool = field(default=False, init=False)
+    """Whether any child row to restore refers to a parent key that has since passed to another parent row."""
+    needs_parents_undone: bool = field(default=False, init=False)
+    """Whether some restored child row would refer to its original parent row only if the changes to the parent
+    table are undone as well.
+    """
+    unread: str = field(default="", init=False)
+    """The reason why the parent table's changes could not be read from the binlog. It is empty if they were read,
+    or if no row to restore depends on them.
+    """
+    _keys: sqlite3.Connection | None = field(default=None, init=False)
 
     def close(self) -> None:
         if self._keys is not None:
@@ -99,9 +93,9 @@ class ParentKeyReuseDetector:
             if key
         ]
         self._record_referenced_keys(_RECORD_FORMER_PARENT_SQL, dropped)
-        if self._moves_rows:
+        if self.moves_rows:
             held = (
-                (foreign_key_value_of_row_image(new, self._places), turn)
+                (foreign_key_value_of_row_image(new, self.places), turn)
                 for turn, steps in numbered_changes
                 for _, new in steps
             )
@@ -111,7 +105,7 @@ class ParentKeyReuseDetector:
 
     def _record_referenced_keys(self, statement: str, keys: Sequence[tuple[KeyValueLiterals, int]]) -> None:
         if keys and self._open_key_history_database().execute("SELECT 1 FROM history LIMIT 1").fetchone():
-            weights = self._weights.normalize_keys(key for key, _ in keys)
+            weights = self.weights.normalize_keys(key for key, _ in keys)
             rows = [("\t".join(key), weights[key], turn) for key, turn in keys]
             self.is_in_doubt |= self._open_key_history_database().executemany(statement, rows).rowcount > 0
 
@@ -123,7 +117,7 @@ class ParentKeyReuseDetector:
         """
         if not self.is_in_doubt:
             return False
-        held = "\t".join(foreign_key_value_of_row_image(step[1], self._places))
+        held = "\t".join(foreign_key_value_of_row_image(step[1], self.places))
         if self._open_key_history_database().execute("SELECT 1 FROM held WHERE key = ?", (held,)).fetchone():
             # An ON UPDATE CASCADE has changed primary keys in the child table without logging that. The child row that
             # now has this key may therefore belong to a different parent.
@@ -138,8 +132,8 @@ class ParentKeyReuseDetector:
         longer has. Return an empty tuple if the value is unchanged, NULL or not logged.
         """
         before, after = step
-        key = foreign_key_value_of_row_image(before, self._places)
-        return key if all(key) and key != foreign_key_value_of_row_image(after, self._places) else ()
+        key = foreign_key_value_of_row_image(before, self.places)
+        return key if all(key) and key != foreign_key_value_of_row_image(after, self.places) else ()
 
     def _open_key_history_database(self) -> sqlite3.Connection:
         if self._keys is None:
@@ -148,14 +142,14 @@ class ParentKeyReuseDetector:
             self._keys.execute("CREATE TABLE noted (key PRIMARY KEY, is_lost) WITHOUT ROWID")
             self._keys.execute("CREATE TABLE held (key PRIMARY KEY) WITHOUT ROWID")
             try:
-                while moves := list(islice(self._moves, _KEY_CHANGES_PER_BATCH)):
+                while moves := list(islice(self.moves, _KEY_CHANGES_PER_BATCH)):
                     self._apply_parent_key_changes(self._keys, moves)
             except NotReproducibleInSqlError as error:
                 self.unread = str(error)
         return self._keys
 
     def _apply_parent_key_changes(self, keys: sqlite3.Connection, moves: Sequence[ParentKeyChange]) -> None:
-        weights = self._weights.normalize_keys(key for each in moves for key in (each.old, each.new) if key)
+        weights = self.weights.normalize_keys(key for each in moves for key in (each.old, each.new) if key)
         keys.executemany("INSERT OR IGNORE INTO history (weight) VALUES (?)", zip(weights.values()))
 
         def change(what: str, **values: object) -> None:

@@ -26,7 +26,8 @@ from kingbus.replicas.connections import ReplicaStatus
 from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, Secret
 from kingbus.servers.connection import SourceConnection
 from kingbus.sql.admin_statements import CHANGE_SOURCE_OPTION_NAMES, AdminStatement
-from kingbus.sql.queries import Session, execute_sql_statement
+from kingbus.sql.queries import execute_sql_statement
+from kingbus.sql.session import Session
 from kingbus.sql.statements import parse_sql_statement
 from tests.support.admin.fakes import Pair
 from tests.support.password_collector import PasswordCollector
