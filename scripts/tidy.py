@@ -24,7 +24,8 @@ BASE = (
 """What every layer uses. These may import each other."""
 LAYERS = (  # lowest first
     BASE,
-    "raft mysql binlog membership",
+    "raft mysql membership",
+    "binlog",
     "net security statements",
     "rows",
     "state storage filtering",

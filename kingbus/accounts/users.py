@@ -299,8 +299,8 @@ def stored_fast_auth_digest(user: command_pb2.User) -> bytes | None:
     """
     if len(user.sha2_digest) != auth.SHA256_DIGEST_BYTES:
         return None
-    # Use the digest only if it belongs to the current password, because a node with an older kingbus version may have
-    # changed the password without updating the digest.
+    # Use the digest only if it belongs to the current password, because stored data may hold a password that an
+    # early kingbus version changed without updating the digest.
     return user.sha2_digest if user.sha2_digest_of == user.sha2_verifier else None
 
 

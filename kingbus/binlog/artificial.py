@@ -19,6 +19,7 @@ from kingbus.binlog.header import (
     BytesLike,
     EventHeader,
 )
+from kingbus.mysql.wire import encode_lenenc_int
 
 _UINT32_STRUCT: Final = Struct("<I")
 _UINT64_STRUCT: Final = Struct("<Q")
@@ -100,16 +101,6 @@ def build_heartbeat_v1_event(file_name: str, position: int, *, server_id: int, c
 def build_heartbeat_v2_event(file_name: str, position: int, *, server_id: int, crc: bool) -> bytes:
     """Build a heartbeat of type 41, whose body holds the file name and the full position."""
     name = file_name.encode("utf-8")
-    number = _encode_lenenc_int(position)
+    number = encode_lenenc_int(position)
     body = bytes((1, len(name))) + name + bytes((2, len(number))) + number + b"\0"
     return build_event(EventType.HEARTBEAT_V2, body, server_id=server_id, crc=crc, log_pos=position)
-
-
-def _encode_lenenc_int(number: int) -> bytes:
-    if number < 0xFB:
-        return bytes((number,))
-    if number <= 0xFFFF:
-        return b"\xfc" + number.to_bytes(2, "little")
-    if number <= 0xFF_FFFF:
-        return b"\xfd" + number.to_bytes(3, "little")
-    return b"\xfe" + number.to_bytes(8, "little")

@@ -5,48 +5,19 @@ The ids are those of MySQL 9.7 and MariaDB 10.11 (`information_schema.collations
 
 from typing import Final
 
-BINARY_COLLATION_ID: Final = 63
+from kingbus.mysql.constants import CHARSET_BINARY
+from kingbus.mysql.result_charsets import CHARSET_BY_COLLATION
 
-_COLLATION_IDS_BY_CODEC: Final[dict[str, tuple[int | range, ...]]] = {
-    "ascii": (11, 65),
-    "big5": (1, 84),
-    "cp1250": (26, 34, 44, 66, 99),
-    "cp1251": (14, 23, 50, 51, 52),
-    "cp1252": (5, 8, 15, 31, 47, 48, 49, 94),  # MySQL calls this character set latin1.
-    "cp1256": (57, 67),
-    "cp1257": (29, 58, 59),
-    "cp850": (4, 80),
-    "cp852": (40, 81),
-    "cp866": (36, 68),
-    "cp932": (95, 96),
-    "cp949": (19, 85),
-    "euc_jp": (12, 91, 97, 98),
-    "gb18030": (248, 249, 250),
-    "gb2312": (24, 86),
-    "gbk": (28, 87),
-    "hp_roman8": (6, 72),
-    "iso8859_13": (20, 41, 42, 79),
-    "iso8859_2": (2, 9, 21, 27, 77),
-    "iso8859_7": (25, 70),
-    "iso8859_8": (16, 71),
-    "iso8859_9": (30, 78),
-    "koi8_r": (7, 74),
-    "koi8_u": (22, 75),
-    "mac_latin2": (38, 43),
-    "mac_roman": (39, 53),
-    "shift_jis": (13, 88),
-    "tis_620": (18, 89),
-    # This codec covers MySQL's ucs2 and utf16.
-    "utf-16-be": (35, 54, 55, 90, range(101, 152), 159),
-    "utf-16-le": (56, 62),
-    "utf-32-be": (60, 61, range(160, 184)),
-    "utf-8": (33, 45, 46, 76, 83, range(192, 248), range(255, 512)),
-}
+BINARY_COLLATION_ID: Final = CHARSET_BINARY
+
 _CODEC_BY_COLLATION_ID: Final = {
-    number: codec
-    for codec, parts in _COLLATION_IDS_BY_CODEC.items()
-    for part in parts
-    for number in (part if isinstance(part, range) else (part,))
+    **{number: each.python_codec_name for number, each in CHARSET_BY_COLLATION.items() if number != CHARSET_BINARY},
+    # The protocol's table lacks ascii and most collations of the Unicode character sets.
+    **dict.fromkeys((11, 65), "ascii"),
+    **dict.fromkeys((55, 90, *range(101, 152), 159), "utf-16-be"),  # MySQL's ucs2 and utf16
+    62: "utf-16-le",
+    **dict.fromkeys((61, *range(160, 184)), "utf-32-be"),
+    **dict.fromkeys((33, 45, 46, 76, 83, *range(192, 248), *range(256, 512)), "utf-8"),
 }
 _MARIADB_COLLATION_CODECS: Final = {64: "utf-8", 96: "utf-8", 128: "utf-16-be", 160: "utf-16-be", 224: "utf-32-be"}
 """The Python codecs for MariaDB's collation ids 512 to 1023. These ids come in groups of 32 with one character set, and

@@ -15,7 +15,7 @@ from kingbus.api_types import ReplicaSourcesData, SourceNodeData, SyncerStatusDa
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
+from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, PrintTlsOption, TokenFileOption
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.errors import KingbusError
 from kingbus.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
@@ -47,10 +47,7 @@ def sql(
             "--for-channel", help="The replica's channel name for this source, if it replicates from several."
         ),
     ] = "",
-    tls: Annotated[
-        bool,
-        typer.Option("--tls", help="Print statements with TLS, even if the node does not seem to offer it."),
-    ] = False,
+    tls: PrintTlsOption = False,
     net_timeout: Annotated[
         str,
         typer.Option(

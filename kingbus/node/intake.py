@@ -77,8 +77,7 @@ class AppendThrottle:
         unwritten, written = self._unwritten, self._written()
         while unwritten and min(unwritten[0][0], last_index()) <= written:
             self._unwritten_bytes -= unwritten.popleft()[1]
-        # Keep a Raft learner from storing far more entries than it has applied. A leader of an older kingbus version
-        # looks only at the stored entries, and would promote the learner to a voter too early.
+        # Keep a Raft learner from storing far more entries than it has applied.
         while self.waiting and not (self._backlog() > 2 * THROTTLED_APPEND_ENTRIES_MAX and self._is_learner()):
             entries = self.waiting[0].entries
             size = sum(len(entry.data) for entry in entries) + ENTRY_DISK_OVERHEAD_BYTES * len(entries)

@@ -80,8 +80,8 @@ class DatabaseInstance:
 def list_instances(choice: SourceChoice, config: SourceConfig | None) -> list[DatabaseInstance]:
     """List all database servers that the cluster has on record, in the order of preference.
 
-    Older kingbus versions stored no such list. So the current source, the configured source addresses and the sources
-    lost in a failover are added to the result, and each of them is stored when it is first edited.
+    Data that an early kingbus version stored has no such list. So the current source, the configured source addresses
+    and the sources lost in a failover are added to the result, and each of them is stored when it is first edited.
     """
     return list(_derive_instances(choice.SerializeToString(), tuple(config.addresses) if config else ()))
 

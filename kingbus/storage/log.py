@@ -480,11 +480,6 @@ class RaftLogStore(RaftLogReader):
         self._snapshot_source = source
 
     @property
-    def conf_index(self) -> int:
-        """The log index as of which the newest known Raft configuration applies."""
-        return self._conf[0]
-
-    @property
     def total_record_bytes(self) -> int:
         """The total size of the records in all segment files of the Raft log."""
         return self._closed_bytes + self._active_bytes

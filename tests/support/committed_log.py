@@ -136,7 +136,7 @@ def _open(node: KingbusNode, stack: ExitStack, *, in_place: bool) -> tuple[RaftL
     identity = NodeIdentity.decode((node.data_dir / "identity.json").read_bytes())
     with closing(RaftLogStore.open_for_reading(path)) as old:
         entries = [] if in_place else _entries(old, 1)
-        (hard_state, members), members_at = old.initial_state(), old.conf_index
+        (hard_state, members), members_at = old.initial_state(), old._conf[0]
         last = old.last_index()
         assert hard_state.term == old.term(last), "there was an election meanwhile"
     if not in_place:

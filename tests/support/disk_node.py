@@ -82,7 +82,7 @@ class DiskNode(RelayNode):
         meta, raw = self.cutter.cut(file, packets, gap_before=gap_before)
         self.command(batch_command(meta), raw)
         index = self.store.last_index()
-        assert self.rows.batch_row(0, index) is not None, "accepted"
+        assert index in dict(self.rows.read_batch_metadata_rows(0, index, 1)), "accepted"
         return index
 
     def commit(self, *data: bytes) -> None:

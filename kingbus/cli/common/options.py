@@ -87,3 +87,6 @@ PasswordFileOption = Annotated[
     Path | None, typer.Option("--password-file", help="File whose first line is the password.")
 ]
 ConfigFileOption = Annotated[Path, typer.Option("--config", help="The node's configuration file.")]
+PrintTlsOption = Annotated[
+    bool, typer.Option("--tls", help="Print statements with TLS, even if the node does not seem to offer it.")
+]

@@ -14,26 +14,15 @@ from kingbus.cli.common.options import (
     AdminUrlOption,
     ChannelOption,
     JsonOutputOption,
+    PrintTlsOption,
     TokenFileOption,
 )
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json, show_table
+from kingbus.cli.recover import options as shared
 from kingbus.cli.recover.options import (
-    AcceptInexactOption,
-    EndAfterGtidOption,
-    EndBeforeGtidOption,
-    EndTimeOption,
     OmittedTransactions,
-    OnlyTablesOption,
     TargetLogin,
-    TargetOption,
-    TargetPasswordFileOption,
-    TargetUserOption,
-    WithoutConnectionOption,
-    WithoutFromOption,
-    WithoutGtidsOption,
-    WithoutTableOption,
-    WithoutToOption,
     parse_only_table_patterns,
     parse_recovery_target_options,
 )
@@ -47,23 +36,21 @@ _TABLE_PATTERNS_UNCHECKED_WARNING = (
 
 
 def begin(
-    before: EndBeforeGtidOption = "",
-    after: EndAfterGtidOption = "",
-    until: EndTimeOption = "",
-    without: WithoutGtidsOption = None,
-    without_from: WithoutFromOption = None,
-    without_to: WithoutToOption = None,
-    without_table: WithoutTableOption = None,
-    without_connection: WithoutConnectionOption = None,
-    only: OnlyTablesOption = None,
-    target: TargetOption = "",
-    user: TargetUserOption = None,
-    target_password_file: TargetPasswordFileOption = None,
+    before: shared.EndBeforeGtidOption = "",
+    after: shared.EndAfterGtidOption = "",
+    until: shared.EndTimeOption = "",
+    without: shared.WithoutGtidsOption = None,
+    without_from: shared.WithoutFromOption = None,
+    without_to: shared.WithoutToOption = None,
+    without_table: shared.WithoutTableOption = None,
+    without_connection: shared.WithoutConnectionOption = None,
+    only: shared.OnlyTablesOption = None,
+    target: shared.TargetOption = "",
+    user: shared.TargetUserOption = None,
+    target_password_file: shared.TargetPasswordFileOption = None,
     unchecked: Annotated[bool, typer.Option("--unchecked", help="Allow --only without --target.")] = False,
-    tls: Annotated[
-        bool, typer.Option("--tls", help="Print statements with TLS, even if the node does not seem to offer it.")
-    ] = False,
-    accept_inexact: AcceptInexactOption = False,
+    tls: PrintTlsOption = False,
+    accept_inexact: shared.AcceptInexactOption = False,
     channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFileOption = None,

@@ -30,6 +30,7 @@ from kingbus.cli.source.logins import (
     show_notes,
     spell_as_recorded,
 )
+from kingbus.cli.source.options import OperatorPasswordFileOption
 from kingbus.errors import KingbusError
 from kingbus.procedures.shared.next_source import API_REQUEST_SECONDS_MAX, FailoverRequest
 from kingbus.source.choice.codes import SourceDecisionCode
@@ -126,10 +127,7 @@ def failover(
             "source read-only, and the new one detached and writable, with semi-sync as it was.",
         ),
     ] = None,
-    target_password_file: Annotated[
-        Path | None,
-        typer.Option("--target-password-file", help="File with the password for --as (or KINGBUS_TARGET_PASSWORD)."),
-    ] = None,
+    target_password_file: OperatorPasswordFileOption = None,
     listener: Annotated[
         list[str] | None,
         typer.Option(

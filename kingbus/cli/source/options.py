@@ -10,6 +10,10 @@ from kingbus.cli.common.option_values import password
 from kingbus.inputs.logins import AWS_IAM_LOGIN, choose_aws_region
 from kingbus.inputs.values import SOURCE_REPLICATION_MODES, parse_choice
 
+OperatorPasswordFileOption = Annotated[
+    Path | None,
+    typer.Option("--target-password-file", help="File with the password for --as (or KINGBUS_TARGET_PASSWORD)."),
+]
 ReplicationModeOption = Annotated[
     str | None,
     typer.Option("--mode", help="How to replicate from the source: gtid, or position for a source without GTIDs."),

@@ -1,6 +1,5 @@
 """`kingbus source review`: checks or accepts what a promotion has left undone."""
 
-from pathlib import Path
 from typing import Annotated, Literal, cast
 
 import typer
@@ -11,6 +10,7 @@ from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, Channe
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import format_channel_suffix, print_stdout
 from kingbus.cli.source.logins import build_operator_account, show_notes
+from kingbus.cli.source.options import OperatorPasswordFileOption
 from kingbus.cli.source.roles import working
 from kingbus.inputs.values import parse_choice
 
@@ -25,10 +25,7 @@ def review(
         str,
         typer.Option("--accept", metavar="KIND", help="Stop reporting the commits, events, settings or accounts."),
     ] = "",
-    target_password_file: Annotated[
-        Path | None,
-        typer.Option("--target-password-file", help="File with the password for --as (or KINGBUS_TARGET_PASSWORD)."),
-    ] = None,
+    target_password_file: OperatorPasswordFileOption = None,
     channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
     token_file: TokenFileOption = None,

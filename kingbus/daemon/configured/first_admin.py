@@ -8,7 +8,6 @@ from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.users.changes import FIRST_ADMIN_PATH
 from kingbus.daemon.startup.options import NodeOptions
 from kingbus.node.machine import ThreadRunner
-from kingbus.node.raft_driver import RaftDriver
 from kingbus.pb.command_pb2 import User
 from kingbus.relay.relays import RelayStateMachine
 
@@ -19,17 +18,10 @@ class FirstAdmin:
     """Offers the configured account to the leader, until the Raft log records such an offer."""
 
     def __init__(
-        self,
-        options: NodeOptions,
-        *,
-        node: RaftDriver,
-        relays: RelayStateMachine,
-        forward: Forward,
-        runner: ThreadRunner,
+        self, options: NodeOptions, *, relays: RelayStateMachine, forward: Forward, runner: ThreadRunner
     ) -> None:
         self._name = options.config.auth.first_admin
         self._password = options.credentials.first_admin_password
-        self._node = node
         self._relays = relays
         self._forward = forward
         self._runner = runner

@@ -117,7 +117,7 @@ class NodeComponents:
 
         self._attributes = self._build_attribute_publisher(opened, channel_view)
         self._first_admin = FirstAdmin(
-            opened.options, node=node, relays=relays, forward=self.control.operations.forward, runner=runner
+            opened.options, relays=relays, forward=self.control.operations.forward, runner=runner
         )
         self._recoveries = RecoveryExpiryManager(
             node=node,

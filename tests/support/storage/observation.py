@@ -51,5 +51,5 @@ def observe(store):
         start_term=store.term(first - 1),
         entries=tuple((e.index, e.term, e.type, e.data) for e in entries),
         hard_state=hard_state,
-        conf=(store.conf_index, conf_state),
+        conf=(store._conf[0], conf_state),
     )

@@ -50,7 +50,7 @@ class Side:
         store, held = self.store, self.store.initial_state()[0]
         match unusual:
             case "conf":
-                store.set_conf_state(store.conf_index + 1, ConfState((1, 2)))
+                store.set_conf_state(store._conf[0] + 1, ConfState((1, 2)))
             case "idle":
                 store.note_idle()
             case "cut":

@@ -311,7 +311,7 @@ def test_installing_a_snapshot_discards_the_log_and_resets_its_first_index(logs)
         assert (store.first_index(), store.last_index()) == (51, 51)
         assert store.term(50) == 3
         assert store.initial_state() == (HardState(3, 0, 50), ConfState((1, 2)))
-        assert store.conf_index == 77
+        assert store._conf[0] == 77
         store.close()
         store = logs.open()
 
@@ -359,7 +359,7 @@ def test_conf_state_survives_reopening_the_log(logs):
     store = logs.open()
 
     assert store.initial_state()[1] == ConfState((1, 2, 3), (4,))
-    assert store.conf_index == 7
+    assert store._conf[0] == 7
 
 
 def test_snapshot_is_unavailable_until_a_snapshot_source_is_set(logs):

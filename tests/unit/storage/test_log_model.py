@@ -97,7 +97,7 @@ class LogMachine(RuleBasedStateMachine):
         if vote is not None:
             hard_state = HardState(top, vote, max(commit, now.hard_state.commit))
         states = []
-        conf = self.store.conf_index, self.store.initial_state()[1]
+        conf = self.store._conf[0], self.store.initial_state()[1]
         for entry in entries:
             states += [now.cut(entry.index), now.put(entry)]
             now = states[-1]

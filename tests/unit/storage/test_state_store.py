@@ -73,8 +73,8 @@ def test_all_written_state_is_read_back_after_reopening(tmp_path):
     assert store.checkpoint() == state
     assert store.members() == members
     assert store.read_batch_metadata_rows(0, 0, 10) == rows(7, 8)
-    assert store.batch_row(0, 8) == rows(8)[0][1]
-    assert store.batch_row(0, 9) is None
+    assert store.read_batch_metadata_rows(0, 8, 1) == rows(8)
+    assert 9 not in dict(store.read_batch_metadata_rows(0, 9, 1))
     assert [row.name for row in store.file_rows(0)] == ["binlog.1", "binlog.2"]
     store.close()
 
@@ -278,7 +278,6 @@ def test_buffered_index_rows_are_flushed_before_any_read_sync_or_close(store, tm
     uses = [
         store.write_buffered_rows,
         store.applied,
-        partial(store.batch_row, 0, 1),
         partial(store.read_batch_metadata_rows, 0, 1, 1),
         partial(store.find_batch_row_at_or_before, 0, 1),
         store.sync,
