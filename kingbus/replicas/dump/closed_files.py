@@ -13,6 +13,7 @@ rest of that file, or ends with an error. What it costs to find out depends on t
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
 from typing import Final, NamedTuple
 
 import trio
@@ -80,6 +81,7 @@ class NewestSourceFile:
             await self.refresh(asks_source=False)
 
 
+@dataclass(eq=False, repr=False)
 class FirstFileGuard:
     """Decides whether a non-blocking dump that began in `file` may end. For a download, its last file counts too.
 
@@ -87,25 +89,20 @@ class FirstFileGuard:
     further part of the file.
     """
 
-    def __init__(
-        self,
-        relay: ReadableBinlog,
-        request: DumpRequest,
-        file: FileRow,
-        *,
-        node: LinearizableReadNode | None,
-        newest: NewestSourceFile | None,
-        seconds: float,
-    ) -> None:
-        self._relay = relay
-        self._file = file
-        self._request = request
-        self._node = node
-        self._newest = newest
-        self._is_current = node is None
-        self._seconds_max = seconds
-        self._is_download = bool(request.file_name) and not request.server_id
-        self._needs_all = self._is_download or (request.kind == "position" and request.position == FIRST_EVENT_POSITION)
+    relay: ReadableBinlog
+    request: DumpRequest
+    file: FileRow
+    _: KW_ONLY
+    node: LinearizableReadNode | None
+    newest: NewestSourceFile | None
+    seconds: float
+
+    def __post_init__(self) -> None:
+        self._is_current = self.node is None
+        self._is_download = bool(self.request.file_name) and not self.request.server_id
+        self._needs_all = self._is_download or (
+            self.request.kind == "position" and self.request.position == FIRST_EVENT_POSITION
+        )
         self._leader_index: int | None = None
         self._has_asked = False
 
@@ -114,42 +111,42 @@ class FirstFileGuard:
 
         Raises DumpRefusedError if the file is closed, or may be, and its rest does not come.
         """
-        if sent.file > self._file.ordinal:
+        if sent.file > self.file.ordinal:
             # With --to-last-log, a download saves the later files too.
-            last = self._relay.state.file(sent.file) if self._is_download else None
+            last = self.relay.state.file(sent.file) if self._is_download else None
             if last is None:
                 return False
-            self._file = last
+            self.file = last
         if not self._is_current and await self._wait_for_leader_commits(sent):
             return True
-        if self._needs_all and not self._has_asked and self._newest is not None and not self._is_closed_at_source:
+        if self._needs_all and not self._has_asked and self.newest is not None and not self._is_closed_at_source:
             self._has_asked = True
-            await self._newest.refresh(asks_source=self._is_download)
+            await self.newest.refresh(asks_source=self._is_download)
         if not self._is_closed_at_source:
             # The file may have been closed during the question.
-            return self._relay.state.visible.file > self._file.ordinal
+            return self.relay.state.visible.file > self.file.ordinal
         progress.state = STATE_WAITING_FOR_SOURCE
-        config = self._relay.state.source_config
+        config = self.relay.state.source_config
         is_stopped = config is not None and not config.started
         if not await self._wait_for_events(sent, 0 if is_stopped else self._patience):
             return self._give_up("the source has closed it, but the relay does not receive its end")
-        following = self._relay.state.file(self._file.ordinal + 1)
-        if self._needs_all and following and (following.epoch != self._file.epoch or following.missing_before):
+        following = self.relay.state.file(self.file.ordinal + 1)
+        if self._needs_all and following and (following.epoch != self.file.epoch or following.missing_before):
             text = f"The source has closed {self._shown_name}, but the relay never received its end"
             raise refused(errors.fatal_dump_error(text))
         return True
 
     @property
     def _shown_name(self) -> str:
-        return self._request.get_shown_name(self._file)
+        return self.request.get_shown_name(self.file)
 
     @property
     def _is_closed_at_source(self) -> bool:
-        return self._newest is not None and self._newest.known.is_after(self._file.epoch, self._file.name)
+        return self.newest is not None and self.newest.known.is_after(self.file.epoch, self.file.name)
 
     @property
     def _patience(self) -> float:
-        return self._seconds_max if self._needs_all else CATCH_UP_RETRY_SECONDS
+        return self.seconds if self._needs_all else CATCH_UP_RETRY_SECONDS
 
     def _give_up(self, reason: str) -> bool:
         if self._needs_all:
@@ -159,17 +156,17 @@ class FirstFileGuard:
 
     async def _wait_for_leader_commits(self, sent: VisibleEnd) -> bool:
         """Return True when there is more to send, or False when no more of the leader's commits can be expected."""
-        assert self._node is not None
+        assert self.node is not None
         if self._leader_index is None:
-            self._leader_index = await self._ask_for_leader_index(self._node)
+            self._leader_index = await self._ask_for_leader_index(self.node)
         if self._leader_index is None:
             # Connectors go on polling at a member that has lost its majority.
             return self._is_download and self._give_up("this member has no leader, and others may have more of it")
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._apply_up_to, self._node, self._leader_index, nursery.cancel_scope)
+            nursery.start_soon(self._apply_up_to, self.node, self._leader_index, nursery.cancel_scope)
             await self._wait_for_events(sent, self._patience)
             nursery.cancel_scope.cancel()
-        if self._relay.state.visible != sent:
+        if self.relay.state.visible != sent:
             return True
         return not self._is_current and self._give_up("this member does not catch up with the leader")
 
@@ -193,7 +190,7 @@ class FirstFileGuard:
         """Wait for events after `sent`, until nothing has arrived for `seconds`. Return whether there are some."""
         received = None
         # The parts of a large transaction move `last_index`, but not the visible end.
-        while self._relay.state.visible == sent and received != (received := self._relay.state.files[-1].last_index):
+        while self.relay.state.visible == sent and received != (received := self.relay.state.files[-1].last_index):
             with trio.move_on_after(seconds):
-                await self._relay.wait_for_new_events(sent)
-        return self._relay.state.visible != sent
+                await self.relay.wait_for_new_events(sent)
+        return self.relay.state.visible != sent

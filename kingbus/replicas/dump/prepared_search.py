@@ -6,6 +6,7 @@ PREPARE is usually found in the first step. An archived binlog file is read from
 """
 
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final
 
 from kingbus.binlog.checksum import CRC_BYTES
@@ -22,18 +23,16 @@ SEARCHED_ARCHIVE_FILES_MAX: Final = 8
 BACKWARD_SEARCH_STEP_BYTES: Final = 1 << 20
 
 
+@dataclass(eq=False, repr=False)
 class XaPrepareSearch:
     """Searches the binlog backwards for the XA PREPARE of the transaction `xid`, to learn whether a replica's table
     filter removed all its changes. `pause` is called between steps, for example to send heartbeats.
     """
 
-    def __init__(
-        self, relay: ReadableBinlog, patterns: TablePatterns, xid: bytes, pause: Callable[[], Awaitable[None]]
-    ) -> None:
-        self._relay = relay
-        self._patterns = patterns
-        self._xid = xid
-        self._pause = pause
+    relay: ReadableBinlog
+    patterns: TablePatterns
+    xid: bytes
+    pause: Callable[[], Awaitable[None]]
 
     async def were_all_changes_filtered_out(self, ordinal: int, position: int) -> bool:
         """Return whether the user's table filter removed all changes from the XA transaction that was last prepared
@@ -41,7 +40,7 @@ class XaPrepareSearch:
 
         Return False if the log no longer has that XA PREPARE.
         """
-        file, archived = self._relay.state.file(ordinal), 0
+        file, archived = self.relay.state.file(ordinal), 0
         while file is not None and archived < SEARCHED_ARCHIVE_FILES_MAX:
             is_archived = file.first_index >= ARCHIVED_BATCH_INDEX_BASE
             found = await self._search_file_for_xa_prepare(
@@ -49,7 +48,7 @@ class XaPrepareSearch:
             )
             if found is not None:
                 return found
-            file, archived = self._relay.state.file(file.ordinal - 1), archived + is_archived
+            file, archived = self.relay.state.file(file.ordinal - 1), archived + is_archived
             position = 0 if file is None else file.end_position
         return False
 
@@ -57,7 +56,7 @@ class XaPrepareSearch:
         before = position
         while before > file.cut_position:
             start = max(before - stretch_bytes, file.cut_position)
-            walk = await BinlogFileBatchIterator.starting_at_position(self._relay, file, start, end=position)
+            walk = await BinlogFileBatchIterator.starting_at_position(self.relay, file, start, end=position)
             found = await self._search_batches_for_xa_prepare(walk, before)
             if found is not None:
                 return found
@@ -65,7 +64,7 @@ class XaPrepareSearch:
         return None
 
     def _create_filtered_stream(self, file: FileRow) -> TableFilteredBinlogStream:
-        stream = TableFilteredBinlogStream(self._patterns)
+        stream = TableFilteredBinlogStream(self.patterns)
         stream.out.is_for_mysql = True
         stream.out.crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
         return stream
@@ -87,7 +86,7 @@ class XaPrepareSearch:
                 is_open = await self._run_filter_on_packets(
                     stream, walk.file, await walk.read_outline(row), first, last
                 )
-        return stream.emptied_xa_transactions.get(self._xid)
+        return stream.emptied_xa_transactions.get(self.xid)
 
     async def _run_filter_on_packets(
         self, stream: TableFilteredBinlogStream, file: FileRow, batch: DecodedEventBatch, first: int, last: int
@@ -102,10 +101,10 @@ class XaPrepareSearch:
             if batch.event_start_mask[first]:
                 # The position identifies a compressed transaction. `move_to` would forget the prepared transactions.
                 stream.position = batch.get_event_binlog_position(first)
-            steps = FilterSteps(self._relay, file.ordinal, stream, batch, range(first, last))
+            steps = FilterSteps(self.relay, file.ordinal, stream, batch, range(first, last))
             try:
                 while await steps.next() is not None:
-                    await self._pause()
+                    await self.pause()
             except UnfilterableTransactionError:
                 starts = batch.transaction_packets
                 first = int(starts[starts > stream.packet].min(initial=last))

@@ -5,7 +5,7 @@ source, but here it sees only the relay's id and UUID. The relay therefore makes
 would otherwise lose every transaction without an error.
 """
 
-from typing import Protocol
+from collections.abc import Awaitable, Callable
 from uuid import UUID
 
 from kingbus.binlog.gtid import GtidSet
@@ -20,18 +20,13 @@ from kingbus.replicas.dump.request import DumpRequest
 from kingbus.sql.replica_status import ReplicaStatusValues
 
 
-class ReceiverStatusGetter(Protocol):
-    """A callable that returns the status of the relay's own replication from the source, like SHOW REPLICA STATUS, or
-    None if there is no source.
-    """
-
-    async def __call__(self) -> ReplicaStatusValues | None: ...
-
-
 async def error_for_duplicate_identity(
-    relay: ReadableBinlog, request: DumpRequest, receiver: ReceiverStatusGetter | None
+    relay: ReadableBinlog, request: DumpRequest, receiver: Callable[[], Awaitable[ReplicaStatusValues | None]] | None
 ) -> MySQLError | None:
-    """Return the error for a replica with the current source's server id or uuid, or None."""
+    """Return the error for a replica with the current source's server id or uuid, or None.
+
+    `receiver` returns the status of the relay's own replication, or None if there is no source.
+    """
     if not request.is_server:
         return None
     state = relay.state

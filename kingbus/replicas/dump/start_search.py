@@ -9,7 +9,7 @@ has caught up.
 import math
 import time
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final, Protocol, runtime_checkable
 
 import trio
@@ -105,33 +105,27 @@ class KnowsReceiver(Protocol):
         ...
 
 
+@dataclass(eq=False, repr=False)
 class DumpStartFinder:
     """Finds the binlog file and position at which a replica's dump starts, waiting if the replica is ahead of this
     node. `reports` tells whether the source has the replica's extra transactions; if it is None, the source is never
     asked. `gate` keeps the refusals of replicas that are ahead.
     """
 
-    def __init__(
-        self,
-        relay: ReadableBinlog,
-        request: DumpRequest,
-        *,
-        identity: ServerIdProvider,
-        progress: DumpProgress,
-        sink: DumpSink,
-        reports: SourceReportCache | None,
-        gate: AheadReaderGate | None = None,
-    ) -> None:
+    relay: ReadableBinlog
+    request: DumpRequest
+    _: KW_ONLY
+    identity: ServerIdProvider
+    progress: DumpProgress
+    sink: DumpSink
+    reports: SourceReportCache | None
+    gate: AheadReaderGate | None = None
+
+    def __post_init__(self) -> None:
         self.is_current = False
         """Whether this node has had all of the leader's commits since the replica connected."""
-        self._gate = gate
-        self.session = DumpSession(request, server_id=identity.server_id)
-        self._identity = identity
-        self._relay = relay
-        self._request = request
-        self._progress = progress
-        self._out = DumpOutput(sink, progress, gather_bytes=0, marks=request.semi_sync)
-        self._reports = reports
+        self.session = DumpSession(self.request, server_id=self.identity.server_id)
+        self._out = DumpOutput(self.sink, self.progress, gather_bytes=0, marks=self.request.semi_sync)
         self._arrived = trio.current_time()
         self._own_clock = SourceStateReport(clock=int(time.time()), requested_at=self._arrived)
         self._head_start: AheadReplicaTracker | None = None
@@ -152,16 +146,16 @@ class DumpStartFinder:
         once, again and again.
         """
         while True:
-            visible = self._relay.state.visible
+            visible = self.relay.state.visible
             out_of_time = trio.current_time() >= self._give_up_at
             match await self._decide_start_position(caught_up=node is None):
                 case DumpStartPosition() as begin:
                     refusal = await self._error_if_source_has_same_identity()
                     if refusal is None:
                         await self._check_arrived_gtids_match_replica(begin)
-                        if self._gate is not None:
-                            await self._gate.admit(self._request)
-                        if node is not None and self._request.non_blocking and not self.is_current:
+                        if self.gate is not None:
+                            await self.gate.admit(self.request)
+                        if node is not None and self.request.non_blocking and not self.is_current:
                             self.is_current = await _wait_briefly_for_leader_commits(node)
                         return await self._choose_valid_start_position(begin)
                     if node is None or out_of_time or (self.is_current and self._is_clone_of_writable_source()):
@@ -172,17 +166,17 @@ class DumpStartFinder:
                         # The replica seems to have the source's server id or UUID. Catch up with the Raft leader before
                         # refusing it, because this node may not yet know of a change of source.
                         self.is_current = await self._catch_up(node, seconds_max)
-                case WaitForFirstFile() if self._relay.state.files:
+                case WaitForFirstFile() if self.relay.state.files:
                     await self._keep_replica_waiting(visible)
                 case WaitForFirstFile():
-                    if self._request.non_blocking and self._request.file_name and node is not None:
+                    if self.request.non_blocking and self.request.file_name and node is not None:
                         # The client has the name from a list, and would take an empty dump for the whole file.
                         await self._wait_for_first_file(visible, seconds_max)
                         continue
-                    if self._request.non_blocking:
+                    if self.request.non_blocking:
                         return None
-                    self._progress.state = STATE_WAITING_FOR_FIRST_FILE
-                    await self._relay.wait_for_new_events(visible)
+                    self.progress.state = STATE_WAITING_FOR_FIRST_FILE
+                    await self.relay.wait_for_new_events(visible)
                 case ReplicaAheadOfRelay() as behind if self.is_current:
                     await self._refuse_if_gtids_will_not_arrive(behind, seconds_max)
                     await self._keep_replica_waiting(visible)
@@ -192,32 +186,32 @@ class DumpStartFinder:
                     raise refused(errors.replica_ahead_retry_error())
                 case ReplicaAheadOfRelay():
                     assert node is not None
-                    self._progress.state = STATE_CATCHING_UP
+                    self.progress.state = STATE_CATCHING_UP
                     self.is_current = await self._catch_up(node, seconds_max)
 
     async def _wait_for_first_file(self, visible: VisibleEnd, seconds_max: float) -> None:
-        config = self._relay.state.source_config
-        self._progress.state = STATE_WAITING_FOR_FIRST_FILE
+        config = self.relay.state.source_config
+        self.progress.state = STATE_WAITING_FOR_FIRST_FILE
         with trio.move_on_after(seconds_max if config is not None and config.started else CATCH_UP_RETRY_SECONDS):
-            await self._relay.wait_for_new_events(visible)
+            await self.relay.wait_for_new_events(visible)
             return
         raise refused(errors.internal_error("this relay has not received any binlog file yet; try again later"))
 
     async def _remember_refusal(self, refusal: AheadReader) -> None:
-        if self._gate is not None:
-            await self._gate.remember(self._request, refusal)
+        if self.gate is not None:
+            await self.gate.remember(self.request, refusal)
 
     async def _refuse_if_gtids_will_not_arrive(self, behind: ReplicaAheadOfRelay, seconds_max: float) -> None:
         """For a replica that has transactions which even the Raft leader lacks, ask whether the source has them. Raise
         DumpRefusedError if they will never arrive or the wait has timed out; otherwise return, and the replica keeps
         waiting.
         """
-        if self._reports is None:
+        if self.reports is None:
             raise behind.refusal
-        state, now = self._relay.state, trio.current_time()
+        state, now = self.relay.state, trio.current_time()
         self._head_start = self._head_start or AheadReplicaTracker(state, self._arrived)
         self._extra = behind.extra
-        report = self._reports.request_report_since(
+        report = self.reports.request_report_since(
             self._arrived, age_max=self._backoff_seconds(SOURCE_QUERY_INTERVAL_RANGE_SECONDS)
         )
         if report is None:
@@ -229,7 +223,7 @@ class DumpStartFinder:
         # Keep extending the timeout while the source has the replica's extra transactions, except for a non-blocking
         # client such as `mysqlbinlog`, which must not wait for ever if the relay is stalled.
         received, self._received = self._received, state.files[-1].last_index
-        is_stalled = self._request.non_blocking and received == self._received
+        is_stalled = self.request.non_blocking and received == self._received
         may_stay = prospect is GtidArrivalForecast.COMING and not is_stalled
         if may_stay or prospect is GtidArrivalForecast.PENDING:
             self._give_up_at = now + seconds_max
@@ -246,8 +240,8 @@ class DumpStartFinder:
 
     @property
     def _next_heartbeat_time(self) -> float:
-        period = self._request.heartbeat_period_s
-        if not period or self._request.checksum is None or not self.session.can_send_heartbeat:
+        period = self.request.heartbeat_period_s
+        if not period or self.request.checksum is None or not self.session.can_send_heartbeat:
             return math.inf
         return self._out.sent_at + max(period, POLL_INTERVAL_RANGE_SECONDS[0])
 
@@ -255,10 +249,10 @@ class DumpStartFinder:
         """While a replica is ahead of the relay, send it a heartbeat if due, and wait until new binlog events arrive or
         it is time to check again.
         """
-        self._progress.state = STATE_WAITING_FOR_SOURCE
+        self.progress.state = STATE_WAITING_FOR_SOURCE
         await self._send_heartbeat_if_due()
         with trio.move_on_at(min(self._next_heartbeat_time, self._next_poll_time)):
-            await self._relay.wait_for_new_events(visible)
+            await self.relay.wait_for_new_events(visible)
 
     async def _send_heartbeat_if_due(self) -> None:
         """Send a heartbeat, if one is due, to a replica that is waiting for the relay to catch up.
@@ -267,8 +261,8 @@ class DumpStartFinder:
         if trio.current_time() < self._next_heartbeat_time:
             return
         if not self._is_held:
-            request, file = self._request, self._relay.state.files[-1]
-            description = await read_description(self._relay, file)
+            request, file = self.request, self.relay.state.files[-1]
+            description = await read_description(self.relay, file)
             name = request.file_name or request.get_shown_name(file)
             position = request.position if request.file_name else FIRST_EVENT_POSITION
             self._out.add(self.session.build_events_for_waiting_client(name, position, file, description))
@@ -285,19 +279,19 @@ class DumpStartFinder:
         head_start, extra = self._head_start, self._extra
         if head_start is None or begin.replaces_announced_file:
             return
-        if head_start.has_source_confirmed_extra_gtids(self._relay.state):
+        if head_start.has_source_confirmed_extra_gtids(self.relay.state):
             return
         found = None
         if extra is None:
             what, written = f"file {begin.file.served_name}", begin.file.start.created
             # Refuse the replica if the binlog file that it waited for came from a different source. A CDC connector's
             # renumbered file name is unique across sources, so it needs no such check.
-            names_epoch = self._request.file_name != begin.file.served_name
+            names_epoch = self.request.file_name != begin.file.served_name
             if not names_epoch and head_start.is_file_from_other_source(begin.file):
                 await self._remember_refusal(AheadReader(is_diverged=True))
                 raise refused(errors.replica_diverged_error(what))
         else:
-            found = await find_transaction(self._relay, extra)
+            found = await find_transaction(self.relay, extra)
             what, written = f"'{extra}'", found.time if found else 0
         if trio.current_time() - self._arrived <= CLOCK_TOLERANCE_SECONDS:
             # Skip the comparison of timestamps if the replica connected only a moment ago, because over so short a time
@@ -307,22 +301,22 @@ class DumpStartFinder:
             head_start.record_source_clock(await self._wait_for_source_report() or self._own_clock)
         if extra and found and not found.is_empty:
             # Only a server's first file after its start has a time in this field.
-            follows_restart = bool(FormatDescription.decode(await read_description(self._relay, found.file)).created)
-            if head_start.is_rewritten(extra, found.file, written, self._relay.state, follows_restart=follows_restart):
+            follows_restart = bool(FormatDescription.decode(await read_description(self.relay, found.file)).created)
+            if head_start.is_rewritten(extra, found.file, written, self.relay.state, follows_restart=follows_restart):
                 await self._remember_refusal(AheadReader(lacking=extra.encode(), is_diverged=True))
                 raise refused(errors.replica_diverged_error(what))
         if head_start.is_after_replica_connected(written):
-            await self._remember_refusal(head_start.describe_refusal(extra, self._relay.state, self._own_clock))
+            await self._remember_refusal(head_start.describe_refusal(extra, self.relay.state, self._own_clock))
             raise refused(errors.replica_diverged_error(what))
 
     async def _wait_for_source_report(self) -> SourceStateReport | None:
         """Wait until the source server has reported its GTIDs, and return that report. Return None if the relay has no
         source, or after `REPORT_WAIT_SECONDS_MAX`.
         """
-        assert self._reports is not None
+        assert self.reports is not None
         with trio.move_on_after(REPORT_WAIT_SECONDS_MAX):
             while True:
-                report = self._reports.request_report_since(
+                report = self.reports.request_report_since(
                     self._arrived, age_max=self._backoff_seconds(SOURCE_QUERY_INTERVAL_RANGE_SECONDS)
                 )
                 if report is not None and (report.gtids_still_to_receive is not None or not report.has_source):
@@ -339,16 +333,16 @@ class DumpStartFinder:
         A MariaDB replica must wait if it has a GTID in a domain that the relay's log lacks altogether, and the source
         has that GTID.
         """
-        found = self.session.start(self._relay.state, caught_up=caught_up, now=time.time())
-        had = self._request.gtid_set
+        found = self.session.start(self.relay.state, caught_up=caught_up, now=time.time())
+        had = self.request.gtid_set
         if had is None and isinstance(found, ReplicaAheadOfRelay):
             return self._start_after_skipped_range() or found
-        if self._reports is None or not isinstance(had, MariadbGtidPosition):
+        if self.reports is None or not isinstance(had, MariadbGtidPosition):
             return found
         if not isinstance(found, DumpStartPosition) or not found.unknown_domains:
             return found
         report = await self._wait_for_source_report()
-        found = self.session.start(self._relay.state, caught_up=caught_up)
+        found = self.session.start(self.relay.state, caught_up=caught_up)
         if report is not None and report.gtids_still_to_receive and isinstance(found, DumpStartPosition):
             for domain in sorted(found.unknown_domains):
                 gtid = str(MariadbGtidPosition({domain: had.last[domain]}))
@@ -366,18 +360,18 @@ class DumpStartFinder:
         The relay skipped the new source's file up to that position, because it already had the transactions. The Raft
         log records the skip a moment later.
         """
-        file = self._relay.state.find_file_by_name(self._request.file_name)
-        if self._reports is None or file is None:
+        file = self.relay.state.find_file_by_name(self.request.file_name)
+        if self.reports is None or file is None:
             return None
-        report = self._reports.cached_report_since(self._arrived)
-        if report and report.skipped == (file.ordinal, file.end_position, self._request.position):
-            return DumpStartPosition(file=file, position=self._request.position)
+        report = self.reports.cached_report_since(self._arrived)
+        if report and report.skipped == (file.ordinal, file.end_position, self.request.position):
+            return DumpStartPosition(file=file, position=self.request.position)
         return None
 
     async def _error_if_source_has_same_identity(self) -> MySQLError | None:
-        identity = self._identity
+        identity = self.identity
         receiver = identity.receiver if isinstance(identity, KnowsReceiver) else None
-        return await error_for_duplicate_identity(self._relay, self._request, receiver)
+        return await error_for_duplicate_identity(self.relay, self.request, receiver)
 
     def _is_clone_of_writable_source(self) -> bool:
         """For a connecting replica that has the source's server id or UUID, return whether the server with that
@@ -386,15 +380,15 @@ class DumpStartFinder:
         The replica may instead be the old primary, which a failover tool attaches before the relay has noticed the
         switchover. That server would be read-only by now, or another server would answer as the source.
         """
-        if self._reports is None:
+        if self.reports is None:
             return True
-        report = self._reports.request_report_since(
+        report = self.reports.request_report_since(
             self._arrived, age_max=self._backoff_seconds(SOURCE_QUERY_INTERVAL_RANGE_SECONDS)
         )
         return report is not None and (
             not report.has_source
-            or report.primary_id == self._request.server_id
-            or report.writable_source_uuid == self._request.replica_uuid
+            or report.primary_id == self.request.server_id
+            or report.writable_source_uuid == self.request.replica_uuid
         )
 
     async def _choose_valid_start_position(self, begin: DumpStartPosition) -> DumpStartPosition:
@@ -406,30 +400,30 @@ class DumpStartFinder:
         """
         if begin.replaces_announced_file and await self._lacks_end_of_previous_file(begin.file):
             raise refused(
-                errors.unannounced_file_error(self._request.file_name, self._request.get_shown_name(begin.file))
+                errors.unannounced_file_error(self.request.file_name, self.request.get_shown_name(begin.file))
             )
-        if second := await find_second_meaning(self._relay, begin, self._request.look_at_source):
-            return refuse_start(self._request, begin.file, second)
-        if not begin.gap_corrected_position or await is_event_start(self._relay, begin.file, begin.position):
+        if second := await find_second_meaning(self.relay, begin, self.request.look_at_source):
+            return refuse_start(self.request, begin.file, second)
+        if not begin.gap_corrected_position or await is_event_start(self.relay, begin.file, begin.position):
             return begin
-        if await is_event_start(self._relay, begin.file, begin.gap_corrected_position):
+        if await is_event_start(self.relay, begin.file, begin.gap_corrected_position):
             return replace(begin, position=begin.gap_corrected_position)
-        refusal = error_for_position_in_gap(self._request, begin.file)
+        refusal = error_for_position_in_gap(self.request, begin.file)
         if refusal is not None:
             raise refusal
         return begin
 
     async def _lacks_end_of_previous_file(self, file: FileRow) -> bool:
         """Return whether the file before `file` is known to end without the event with which its server closed it."""
-        previous = self._relay.state.file(file.ordinal - 1)
-        last = None if previous is None else await read_last_event_type(self._relay, previous)
+        previous = self.relay.state.file(file.ordinal - 1)
+        last = None if previous is None else await read_last_event_type(self.relay, previous)
         return last not in {EventType.ROTATE, EventType.STOP, None}
 
     async def _catch_up(self, node: LinearizableReadNode, seconds_max: float) -> bool:
         """Wait until this node has applied all Raft log entries that the leader has committed.
         Return False if there is no leader or the time limit has passed.
         """
-        visible = self._relay.state.visible
+        visible = self.relay.state.visible
         self._give_up_at = min(self._give_up_at, trio.current_time() + seconds_max)
         with trio.move_on_at(self._give_up_at):
             try:
@@ -438,7 +432,7 @@ class DumpStartFinder:
                 # The cluster has no Raft leader, so wait briefly before retrying. The binlog events that the replica
                 # needs may still arrive meanwhile.
                 with trio.move_on_after(CATCH_UP_RETRY_SECONDS):
-                    await self._relay.wait_for_new_events(visible)
+                    await self.relay.wait_for_new_events(visible)
             else:
                 return True
         return False

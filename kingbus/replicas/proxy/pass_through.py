@@ -6,6 +6,7 @@ excludes COM_BINLOG_DUMP and COM_CHANGE_USER.
 
 import re
 from collections.abc import Awaitable, Callable
+from dataclasses import KW_ONLY, dataclass
 from typing import Final, Protocol
 
 from kingbus.mysql.answers import encode_query_command
@@ -64,6 +65,7 @@ class ResultSender(Protocol):
     async def __call__(self, result: ResultSet, *, binary: bool, charset: Charset) -> None: ...
 
 
+@dataclass(eq=False, repr=False)
 class ClientCommandRouter:
     """Decides for each command of a client with query forwarding (`--queries-as`) whether the source or the relay
     answers it.
@@ -72,24 +74,17 @@ class ClientCommandRouter:
     thread id belongs to one of the relay's own connections with forwarding.
     """
 
-    def __init__(
-        self,
-        source: SourceSession,
-        protocol: ServerConnection,
-        session: Session,
-        *,
-        ask_relay: Callable[[str], Awaitable[ResultSet | None]],
-        send_result: ResultSender,
-        is_greeted: Callable[[int], bool],
-    ) -> None:
-        self.source = source
-        self._protocol = protocol
-        self._session = session
-        self._ask_relay = ask_relay
-        self._send_result = send_result
-        self._is_greeted = is_greeted
-        self._view = ForwardedQueryRewriter(source, session)
-        self._database = session.database
+    source: SourceSession
+    protocol: ServerConnection
+    session: Session
+    _: KW_ONLY
+    ask_relay: Callable[[str], Awaitable[ResultSet | None]]
+    send_result: ResultSender
+    is_greeted: Callable[[int], bool]
+
+    def __post_init__(self) -> None:
+        self._view = ForwardedQueryRewriter(self.source, self.session)
+        self._database = self.session.database
         self._prepared = PreparedStatements()
         # For each statement prepared on the source, by statement id, the adjustments that make it show the relay's
         # binlog values instead of the source's.
@@ -105,12 +100,12 @@ class ClientCommandRouter:
         Return None if the caller must handle the command as for a client without forwarding.
         """
         try:
-            command = self._protocol.pop_last_command_payload()
+            command = self.protocol.pop_last_command_payload()
             data = await self._dispatch_command(await self._read_in_present_charset(event, command), command)
         except MySQLError as error:
             await self._wait_for_source_answers()
-            self._session.warning_notes, self._session.error = (), (error.code, error.message)
-            return self._protocol.build_error_response(error)
+            self.session.warning_notes, self.session.error = (), (error.code, error.message)
+            return self.protocol.build_error_response(error)
         if data is None:
             await self._wait_for_source_answers()
         return data
@@ -125,12 +120,12 @@ class ClientCommandRouter:
             return event
         await self._wait_for_source_answers()
         self._may_have_new_charset = False
-        charset = self._session.system_variables.client_charset
-        return decode_command(command, capabilities=self._protocol.capabilities, charset=charset)
+        charset = self.session.system_variables.client_charset
+        return decode_command(command, capabilities=self.protocol.capabilities, charset=charset)
 
     def _rewrite_command(self, command: bytes, *, prepares: bool = False) -> bytes:
         """Rewrite a statement as UTF-8, because in sjis or gbk a character's second byte can look like a backslash."""
-        charset = self._session.system_variables.client_charset
+        charset = self.session.system_variables.client_charset
         converted = charset.convert_to_utf8(command) if len(command) <= STATEMENT_CHARS_MAX else None
         if converted is None:
             return self._view.rewrite_command(command, prepares=prepares)
@@ -145,7 +140,7 @@ class ClientCommandRouter:
             case PrepareStatement(sql=sql):
                 return await self._handle_com_stmt_prepare(sql, command)
             case ResetConnectionCommand():
-                self._session.reset()
+                self.session.reset()
                 self._prepared.clear()
                 self._amendments.clear()
                 self.source.drop_deferred_set_statements()
@@ -170,14 +165,14 @@ class ClientCommandRouter:
         self._database = database
         # The client has chosen a new default database, so do not select the database from its login when connecting to
         # the source. That database may not exist there.
-        self._session.database = ""
+        self.session.database = ""
 
     async def _route_statement(self, sql: str) -> RoutedStatement:
-        if self._session.has_table_filter and may_reveal_binlog_events(sql):
+        if self.session.has_table_filter and may_reveal_binlog_events(sql):
             raise table_filter_denied_error("A statement that could show binlog events of other tables")
         if first_three_keywords(sql)[0] == "SET" and _CHARSET_SETTING_PATTERN.search(sql):
             self._may_have_new_charset = True
-        routed = choose_statement_route(sql, is_server=self._session.is_server, database=self._database)
+        routed = choose_statement_route(sql, is_server=self.session.is_server, database=self._database)
         if routed.route is StatementRoute.SOURCE_NAMES:
             await self._view.check_binlog_names_match_source()
         return routed
@@ -187,7 +182,7 @@ class ClientCommandRouter:
             case StatementRoute.PREVIOUS, _:
                 return not self._was_passed
             case StatementRoute.KILL, KillStatement(thread_id=thread_id):
-                return self._is_greeted(thread_id)
+                return self.is_greeted(thread_id)
             case StatementRoute.GTID_POSITION, _:
                 return not self._view.mentions_last_reported_binlog(sql)
         return routed.route in {StatementRoute.RELAY, StatementRoute.FILES}
@@ -197,7 +192,7 @@ class ClientCommandRouter:
         if self._is_answered_by_relay(sql, routed):
             return await self._answer_from_relay(sql, routed)
         if routed.route is StatementRoute.BOTH:
-            await self._ask_relay(sql)
+            await self.ask_relay(sql)
         command = self._rewrite_command(command)
         is_set = isinstance(routed.statement, SetStatement)
         stands_in = routed.is_answerable_without_source and not await source.can_reach_source()
@@ -227,7 +222,7 @@ class ClientCommandRouter:
     async def _forward_to_source(self, command: bytes) -> bytes:
         await self.source.forward_command(command)
         self._was_passed = True
-        return self._protocol.finish_command_without_response()
+        return self.protocol.finish_command_without_response()
 
     async def _forward_and_rewrite_result(self, command: bytes, amendment: StatementAdjustment) -> bytes:
         await self._view.wait_before_position(amendment)
@@ -239,7 +234,7 @@ class ClientCommandRouter:
             await self._view.edit_source_result(result, amendment)
             payloads = result.encode()
         self._was_passed = True
-        return self._protocol.build_response_from_payloads(payloads)
+        return self.protocol.build_response_from_payloads(payloads)
 
     async def _wait_for_source_answers(self) -> None:
         await self.source.wait_for_all_responses()
@@ -248,7 +243,7 @@ class ClientCommandRouter:
 
     def _update_status_flags(self) -> None:
         link = self.source.link
-        self._protocol.status = self._session.status if link is None else link.status
+        self.protocol.status = self.session.status if link is None else link.status
 
     # The following methods handle prepared statements.
 
@@ -262,7 +257,7 @@ class ClientCommandRouter:
         if is_own or (routed.is_answerable_without_source and not await self.source.can_reach_source()):
             await self._wait_for_source_answers()
             self._last_id = _RELAY_STATEMENT_IDS.start + self._prepared.prepare_statement(sql)
-            return self._protocol.build_prepare_ok_response(self._last_id)
+            return self.protocol.build_prepare_ok_response(self._last_id)
         command = self._rewrite_command(command, prepares=True)
         amendment = self._view.plan_adjustment(sql, routed, command)
         if amendment is None:
@@ -277,7 +272,7 @@ class ClientCommandRouter:
         payloads = await (await self.source.ensure_connected()).send_and_read_response(command)
         self._last_id = int.from_bytes(payloads[0][_STATEMENT_ID_SLICE], "little")
         self._amendments[self._last_id] = amendment
-        return self._protocol.build_response_from_payloads(payloads)
+        return self.protocol.build_response_from_payloads(payloads)
 
     async def _route_prepared_statement_command(self, command: bytes) -> bytes:
         code, number = command[0], int.from_bytes(command[_STATEMENT_ID_SLICE], "little")
@@ -287,7 +282,7 @@ class ClientCommandRouter:
         if number in _RELAY_STATEMENT_IDS:
             return await self._answer_prepared_command_locally(code, number - _RELAY_STATEMENT_IDS.start)
         if code in COMMANDS_WITHOUT_ANSWER and self.source.link is None:
-            return self._protocol.finish_command_without_response()
+            return self.protocol.finish_command_without_response()
         if code == Command.STMT_CLOSE:
             self._amendments.pop(number, None)
         amendment = self._amendments.get(number)
@@ -307,7 +302,7 @@ class ClientCommandRouter:
         if code == Command.STMT_CLOSE:
             self._prepared.close(number)
         if code in COMMANDS_WITHOUT_ANSWER:
-            return self._protocol.finish_command_without_response()
+            return self.protocol.finish_command_without_response()
         sql = self._prepared.text(number)
         if code == Command.STMT_EXECUTE:
             routed = await self._route_statement(sql)
@@ -319,27 +314,27 @@ class ClientCommandRouter:
         if code == Command.STMT_FETCH:
             raise not_supported_error("fetching from a cursor for a prepared statement that the relay answers itself")
         await self._wait_for_source_answers()
-        return self._protocol.build_ok_response()
+        return self.protocol.build_ok_response()
 
     async def _answer_from_relay(self, sql: str, routed: RoutedStatement, *, binary: bool = False) -> bytes:
         await self._wait_for_source_answers()
         await self.source.keep_session_alive()
-        variables = self._session.system_variables
+        variables = self.session.system_variables
         # The relay is answering a query that normally goes to the source, so report the source's server_id and
         # server_uuid instead of the relay's own.
         variables.overridden = (
-            self.source.get_source_uuid_and_server_id() if routed.is_answerable_without_source else {}
+            self.source.access.get_source_uuid_and_server_id() if routed.is_answerable_without_source else {}
         )
         try:
-            result = await self._ask_relay(sql)
+            result = await self.ask_relay(sql)
         finally:
             variables.overridden = {}
         if result is not None and routed.route is StatementRoute.FILES:
             # The source may have another version than the client was greeted with, and so other columns.
             files = await self._view.add_newer_source_files(build_binary_logs_result(result.rows))
-            result = fit_to_version("binary logs", build_binary_logs_result(files.rows), self._session.version)
+            result = fit_to_version("binary logs", build_binary_logs_result(files.rows), self.session.version)
         self._update_status_flags()
         if result is None:
-            return self._protocol.build_ok_response(warnings=len(self._session.warning_notes))
-        await self._send_result(result, binary=binary, charset=variables.result_charset)
+            return self.protocol.build_ok_response(warnings=len(self.session.warning_notes))
+        await self.send_result(result, binary=binary, charset=variables.result_charset)
         return b""

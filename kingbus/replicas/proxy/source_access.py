@@ -88,6 +88,7 @@ def current_source_server(state: RelayState) -> SourceServer | None:
     return SourceServer(session.source_address, session.source_uuid.lower())
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class SourceProxyConnector:
     """Opens connections to one replication channel's source server for forwarding clients' queries.
     The methods raise MySQLError.
@@ -96,20 +97,13 @@ class SourceProxyConnector:
     file name of the source to the name that CDC connectors see.
     """
 
-    def __init__(
-        self,
-        *,
-        state: Callable[[], RelayState],
-        changed: Callable[[], trio.Event],
-        unseal: Callable[[Sealed], Awaitable[str]],
-        shown_name: Callable[[str], str],
-        contexts: SourceTlsContextCache,
-    ) -> None:
-        self._state = state
-        self.changed = changed
-        self._unseal = unseal
-        self._shown_name = shown_name
-        self._contexts = contexts
+    state: Callable[[], RelayState]
+    changed: Callable[[], trio.Event]
+    unseal: Callable[[Sealed], Awaitable[str]]
+    shown_name: Callable[[str], str]
+    contexts: SourceTlsContextCache
+
+    def __post_init__(self) -> None:
         self._logins = trio.CapacityLimiter(_CONCURRENT_LOGINS_MAX)
         self._probing = trio.Lock()
         self._probed_until = float("-inf")
@@ -125,7 +119,7 @@ class SourceProxyConnector:
         """Return the source server to which queries may be forwarded. Raises MySQLError if the relay has no known
         source, or if that server's transactions have diverged from the relay's binlog.
         """
-        server = current_source_server(self._state())
+        server = current_source_server(self.state())
         if server is None:
             raise source_unavailable_error("the relay has no source, or has not reached it yet")
         if not self.is_current_source(server):
@@ -138,7 +132,7 @@ class SourceProxyConnector:
         """Return the `server_uuid` and `server_id` of the source from which the relay last replicated, or an empty
         dictionary if they are unknown.
         """
-        session = self._state().source
+        session = self.state().source
         if session is None or not session.source_id:
             return {}
         return {"server_uuid": session.source_uuid, "server_id": session.source_id}
@@ -147,7 +141,7 @@ class SourceProxyConnector:
         """Return whether `server` is still the relay's replication source, and its transactions are not known to have
         diverged from the relay's binlog.
         """
-        state = self._state()
+        state = self.state()
         return current_source_server(state) == server and state.differing.get_divergence(server.uuid) is None
 
     async def open_proxy_connection(
@@ -156,8 +150,8 @@ class SourceProxyConnector:
         """Log in to the source `server` with `account`, and return a connection for forwarding a client's queries. A
         non-zero `seconds` replaces the usual login timeout. Raises MySQLError on failure.
         """
-        config = self._state().source_config
-        if config is None or current_source_server(self._state()) != server:
+        config = self.state().source_config
+        if config is None or current_source_server(self.state()) != server:
             raise source_unavailable_error(f"{server.address} is no longer the source from which the relay replicates")
         if account.user == config.user:
             raise source_login_refused_error(
@@ -187,7 +181,7 @@ class SourceProxyConnector:
         raise source_unavailable_error(f"{server.address}: no login within {seconds:.0f} s")
 
     def _login_timeout_seconds(self) -> float:
-        config = self._state().source_config
+        config = self.state().source_config
         return (config.connect_timeout if config else 0) or LOGIN_SECONDS_MAX
 
     async def is_frozen(self, server: SourceServer, account: QueryForwardingAccount) -> bool:
@@ -208,9 +202,9 @@ class SourceProxyConnector:
     ) -> PassThroughConnection:
         seconds = config.connect_timeout or DEFAULT_SOURCE_TIMEOUT_SECONDS
         password = (
-            RdsTokens(config.aws_region) if account.login else Secret(await self._unseal(account.encrypted_password))
+            RdsTokens(config.aws_region) if account.login else Secret(await self.unseal(account.encrypted_password))
         )
-        last = self._state().source
+        last = self.state().source
         connection = await SourceConnection.open(
             server.address,
             user=account.user,
@@ -220,11 +214,11 @@ class SourceProxyConnector:
             # from the client.
             is_trusted=True,
             seconds=seconds,
-            contexts=self._contexts,
+            contexts=self.contexts,
             traits=traits,
         )
         try:
-            _check_server_uuid(server, await connection.server_uuid(), self._state().choice)
+            _check_server_uuid(server, await connection.server_uuid(), self.state().choice)
             started = await connection.query_start_time() if config.mode == FILE_POSITION_MODE else 0
             return PassThroughConnection(connection, seconds=seconds, server_started=started)
         except BaseException:
@@ -262,7 +256,7 @@ class SourceProxyConnector:
         # Do not wait in vain, because the client may hold a global read lock at the source.
         if self._is_by_position and (name := await self._find_file_that_source_lacks(link)):
             raise _build_no_position_error(f"the relay has more of {name} than {server.address} has")
-        config = self._state().source_config
+        config = self.state().source_config
         may_reconnect = self._is_by_position and config is not None and config.started and not is_optional
         with trio.move_on_after(_RECONNECT_WAIT_SECONDS_MAX if may_reconnect else _FILE_NAMES_WAIT_SECONDS_MAX):
             while self._explain_unknown_names(server, link):
@@ -270,15 +264,15 @@ class SourceProxyConnector:
                     await self.changed().wait()
         if reason := self._explain_unknown_names(server, link):
             raise _build_no_position_error(reason)
-        return self._shown_name
+        return self.shown_name
 
     @property
     def _is_by_position(self) -> bool:
-        config = self._state().source_config
+        config = self.state().source_config
         return config is not None and config.mode == FILE_POSITION_MODE
 
     def _explain_unknown_names(self, server: SourceServer, link: PassThroughConnection) -> str:
-        state = self._state()
+        state = self.state()
         session = state.source
         if session is None or not session.member_id or session.source_uuid.lower() != server.uuid:
             return f"the relay has not begun to replicate from {server.address}"
@@ -287,7 +281,7 @@ class SourceProxyConnector:
         return ""
 
     async def _find_file_that_source_lacks(self, link: PassThroughConnection) -> str:
-        ends = list_file_ends(self._state())
+        ends = list_file_ends(self.state())
         try:
             listed = await link.ask("SHOW BINARY LOGS")
         except MySQLError:

@@ -7,7 +7,7 @@ at once, as at the server. A silent new session would lack the client's locks an
 import select
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final
 
 import trio
@@ -36,6 +36,7 @@ _DEFERRED_SET_COMMANDS_BYTES_MAX: Final = 16 << 10
 COMMANDS_WITHOUT_ANSWER: Final = frozenset({Command.STMT_CLOSE, Command.STMT_SEND_LONG_DATA})
 
 
+@dataclass(eq=False, repr=False)
 class SourceSession:
     """The session on the source server in which one client's forwarded queries run. Call the other methods only while
     `run` is running.
@@ -43,26 +44,18 @@ class SourceSession:
     The methods raise MySQLError for failures after which the client may continue.
     """
 
-    def __init__(
-        self,
-        access: SourceProxyConnector,
-        account: Callable[[], QueryForwardingAccount],
-        connection: Connection,
-        *,
-        traits: ClientSessionOptions,
-        login_database: bytes,
-        client: Stream,
-        socket: trio.socket.SocketType,
-    ) -> None:
-        assert connection.session is not None
-        self._access = access
-        self._account = account
-        self._connection = connection
-        self._session = connection.session
-        self._traits = traits
-        self._login_database = login_database
-        self._client = client
-        self._socket = socket
+    access: SourceProxyConnector
+    account: Callable[[], QueryForwardingAccount]
+    connection: Connection
+    _: KW_ONLY
+    traits: ClientSessionOptions
+    login_database: bytes
+    client: Stream
+    socket: trio.socket.SocketType
+
+    def __post_init__(self) -> None:
+        assert self.connection.session is not None
+        self._session = self.connection.session
         self._settings: list[bytes] = []
         self._server: SourceServer | None = None
         self._copy: SourceResponseCopier | None = None
@@ -97,13 +90,13 @@ class SourceSession:
         Return the loop's result. Raises the loop's exception, SessionEndedError if the session has ended, or MySQLError
         if the relay has given it up.
         """
-        self._connection.kill_source_query = self._kill_running_query
+        self.connection.kill_source_query = self._kill_running_query
         try:
             async with trio.open_nursery() as self._nursery:
                 result = await self._run_and_record_failure(commands)
                 self._nursery.cancel_scope.cancel()
         finally:
-            self._connection.kill_source_query = None
+            self.connection.kill_source_query = None
             await self._close_source_connection()
         if isinstance(self._failure, SourceUnreachableError) and not isinstance(self._failure, SessionEndedError):
             raise source_session_ended_error(str(self._failure))
@@ -135,7 +128,7 @@ class SourceSession:
         assert self.link is not None
         packet = await self.link.receive_response_bytes()
         with trio.move_on_after(_DISCONNECT_CHECK_SECONDS, shield=True):
-            await self._client.send_all(packet)
+            await self.client.send_all(packet)
         raise SessionEndedError(f"{self.link.address} has ended the idle session")
 
     async def keep_session_alive(self) -> None:
@@ -161,13 +154,13 @@ class SourceSession:
 
     async def _kill_running_query(self) -> None:
         is_asked = self._copy is not None or (self.link is not None and self.link.is_asking)
-        if is_asked and self._connection.command != SLEEP:
+        if is_asked and self.connection.command != SLEEP:
             await self._send_kill_to_source("QUERY")
 
     async def _send_kill_to_source(self, what: str) -> None:
         assert self._server is not None
         assert self.link is not None
-        await self._access.kill_forwarded_session(self._server, self._account(), self.link, what)
+        await self.access.kill_forwarded_session(self._server, self.account(), self.link, what)
 
     def can_defer_set_statement(self, setting: bytes) -> bool:
         """Return whether this SET command can be kept for later instead of being forwarded now.
@@ -192,13 +185,7 @@ class SourceSession:
     @property
     def source_user_name(self) -> str:
         """The user name under which the client's forwarded queries run on the source server."""
-        return self._account().user
-
-    def get_source_uuid_and_server_id(self) -> dict[str, str | int]:
-        """Return the `server_uuid` and `server_id` of the source from which the relay last replicated, or an empty
-        dictionary if they are unknown.
-        """
-        return self._access.get_source_uuid_and_server_id()
+        return self.account().user
 
     async def can_reach_source(self) -> bool:
         """Return whether the client's queries can be forwarded to the source. If the client has no session there yet,
@@ -222,16 +209,14 @@ class SourceSession:
         return self.link
 
     async def _open(self, seconds: float = 0) -> tuple[SourceServer, PassThroughConnection]:
-        server = self._access.require_current_source()
-        traits = (
-            replace(self._traits, charset=ClientSessionOptions().charset) if self._logs_in_as_utf8 else self._traits
-        )
-        return server, await self._access.open_proxy_connection(server, self._account(), traits, seconds)
+        server = self.access.require_current_source()
+        traits = replace(self.traits, charset=ClientSessionOptions().charset) if self._logs_in_as_utf8 else self.traits
+        return server, await self.access.open_proxy_connection(server, self.account(), traits, seconds)
 
     @property
     def _logs_in_as_utf8(self) -> bool:
         """Whether the source would misread the account's name in the client's character set."""
-        return not self._account().user.isascii() and charset_of_collation(self._traits.charset) is not UTF8
+        return not self.account().user.isascii() and charset_of_collation(self.traits.charset) is not UTF8
 
     async def _start_session(self, server: SourceServer, link: PassThroughConnection) -> None:
         try:
@@ -240,7 +225,7 @@ class SourceSession:
             link.close()
             raise
         self._server, self.link = server, link
-        set_short_keepalive(self._socket)
+        set_short_keepalive(self.socket)
         assert self._nursery is not None
         self._nursery.start_soon(self._run_and_record_failure, self._watch_for_disconnect)
         self._nursery.start_soon(self._run_and_record_failure, self._watch_for_unresponsive_source)
@@ -251,9 +236,9 @@ class SourceSession:
         await link.ask("SET autocommit = 1")
         if self._logs_in_as_utf8:
             names = ("character_set_client", "character_set_results", "collation_connection")
-            await link.ask("SET " + ", ".join(f"{name} = {self._traits.charset}" for name in names))
+            await link.ask("SET " + ", ".join(f"{name} = {self.traits.charset}" for name in names))
         if self._session.database:
-            await link.ask(bytes((Command.INIT_DB,)) + self._login_database)
+            await link.ask(bytes((Command.INIT_DB,)) + self.login_database)
         try:
             for setting in self._settings:
                 await link.ask(setting)
@@ -265,7 +250,7 @@ class SourceSession:
 
     def _check_source_unchanged(self) -> None:
         assert self._server is not None
-        if not self._access.is_current_source(self._server):
+        if not self.access.is_current_source(self._server):
             raise SessionEndedError(f"{self._server.address} is no longer the source, or a gap was accepted")
 
     async def _watch_for_disconnect(self) -> None:
@@ -275,12 +260,12 @@ class SourceSession:
         The client's socket is polled, because nothing reads it while the relay waits for the source.
         """
         poll = select.poll()
-        poll.register(self._socket.fileno(), select.POLLRDHUP)
+        poll.register(self.socket.fileno(), select.POLLRDHUP)
         while True:
             with trio.move_on_after(_DISCONNECT_CHECK_SECONDS):
-                await self._access.changed().wait()
+                await self.access.changed().wait()
             self._check_source_unchanged()
-            if self._copy is not None or self._connection.command == SLEEP:
+            if self._copy is not None or self.connection.command == SLEEP:
                 # Check that the client's account is still valid only while the client is idle or its results are being
                 # copied. At other times the relay may be executing the user's own password change, which must not end
                 # the session.
@@ -303,7 +288,7 @@ class SourceSession:
 
         while True:
             await trio.sleep(_DISCONNECT_CHECK_SECONDS)
-            is_frozen = is_overdue() and await self._access.is_frozen(server, self._account())
+            is_frozen = is_overdue() and await self.access.is_frozen(server, self.account())
             # Check again that the source is still silent, because its response to the forwarded statement may have
             # arrived during the test login.
             if is_frozen and is_overdue():
@@ -320,14 +305,14 @@ class SourceSession:
             self._copy.record_response_expected()
         link = await self.ensure_connected()
         if self._copy is None and command[0] not in COMMANDS_WITHOUT_ANSWER:
-            self._copy = SourceResponseCopier(link, self._client, self._set_processlist_command_sleep)
+            self._copy = SourceResponseCopier(link, self.client, self._set_processlist_command_sleep)
             self._copy.record_response_expected()
             assert self._nursery is not None
             self._nursery.start_soon(self._run_and_record_failure, self._copy.run)
         await link.send(command)
 
     def _set_processlist_command_sleep(self) -> None:
-        self._connection.set_current_command(SLEEP, now=self._session.clock())
+        self.connection.set_current_command(SLEEP, now=self._session.clock())
 
     async def stop_copying_before_dump(self) -> None:
         """Stop copying the source's responses to the client, because the client has requested a binlog dump. If the
@@ -356,6 +341,6 @@ class SourceSession:
         """
         assert self._server is not None
         assert self.link is not None
-        mapper = await self._access.get_file_name_mapper(self._server, self.link, is_optional=is_optional)
+        mapper = await self.access.get_file_name_mapper(self._server, self.link, is_optional=is_optional)
         self._check_source_unchanged()
         return mapper

@@ -9,6 +9,7 @@ it receives the binlog, and to copy responses while its queries are forwarded to
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, field
 
 import trio
 
@@ -70,6 +71,7 @@ class ChannelConnectionLimiters:
         return self._named if channel_name else self._default
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class BinlogServer:
     """The MySQL listener that serves one replication channel's binlog to replicas. While `run` is running, `start` and
     `stop` open and close the listening socket.
@@ -79,55 +81,48 @@ class BinlogServer:
     TLS context that also verifies client certificates.
     """
 
-    def __init__(
-        self,
-        *,
-        properties: ServerProperties,
-        dumper: BinlogDumpRunner,
-        rsa_key: auth.RsaKey,
-        ssl_context: ssl.SSLContext | None = None,
-        asking_context: ssl.SSLContext | None = None,
-        fingerprint: bytes = b"",
-        require_tls: bool = False,
-        clock: Callable[[], float] = time.time,
-        limiter: ConnectionLimiter | None = None,
-        channel: int = 0,
-        server_of: Callable[[int], BinlogServer | None] = lambda _number: None,
-        has_identity: Callable[[], Awaitable[bool]] | None = None,
-        knows_accounts: Callable[[], Awaitable[bool]] | None = None,
-        refusal: Callable[[], MySQLError | None] = lambda: None,
-        gone: Callable[[], MySQLError | None] = lambda: None,
-        tell_members: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
-        source_access: SourceProxyConnector | None = None,
-    ) -> None:
+    properties: ServerProperties
+    dumper: BinlogDumpRunner
+    rsa_key: auth.RsaKey
+    ssl_context: ssl.SSLContext | None = None
+    asking_context: ssl.SSLContext | None = None
+    fingerprint: bytes = b""
+    require_tls: bool = False
+    clock: Callable[[], float] = time.time
+    limiter: ConnectionLimiter = field(
+        default_factory=lambda: ConnectionLimiter("replicas", PortConnectionLimits.for_current_process().replicas)
+    )
+    channel: int = 0
+    server_of: Callable[[int], BinlogServer | None] = lambda _number: None
+    has_identity: Callable[[], Awaitable[bool]] | None = None
+    """A function that waits briefly until a new cluster has chosen the MySQL server id and UUID that it shows to
+    clients, and returns whether they are known.
+    """
+    knows_accounts: Callable[[], Awaitable[bool]] | None = None
+    """A function that waits briefly for this node to catch up with the Raft log, and returns whether the user
+    accounts are known, so that logins can be checked.
+    """
+    refusal: Callable[[], MySQLError | None] = lambda: None
+    """A function that returns None while this server can serve its replication channel. Once the server has nothing
+    left to serve, the function returns the error with which its replicas are disconnected.
+    """
+    gone: Callable[[], MySQLError | None] = lambda: None
+    tell_members: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+    """A function that tells the other relay nodes which replicas were recently disconnected or refused on this
+    node.
+    """
+    source_access: SourceProxyConnector | None = None
+
+    def __post_init__(self) -> None:
         """Set up the MySQL listener for the replication channel number `channel`, without opening a socket yet.
         `properties` and `dumper` must belong to that channel.
 
         Listeners that share a `limiter` share its connection limits.
         """
-        self.channel = channel
-        self.server_for_channel = server_of
+        self.server_for_channel = self.server_of
         """A function that returns another replication channel's listener by channel number. A connection is handed to
         that listener if its user account belongs to that channel.
         """
-        self.wait_for_cluster_identity = has_identity
-        """A function that waits briefly until a new cluster has chosen the MySQL server id and UUID that it shows to
-        clients, and returns whether they are known.
-        """
-        self.wait_for_user_accounts = knows_accounts
-        """A function that waits briefly for this node to catch up with the Raft log, and returns whether the user
-        accounts are known, so that logins can be checked.
-        """
-        self.gone = gone
-        self._refusal = refusal
-        """A function that returns None while this server can serve its replication channel. Once the server has nothing
-        left to serve, the function returns the error with which its replicas are disconnected.
-        """
-        self.report_ended_dumps = tell_members
-        """A function that tells the other relay nodes which replicas were recently disconnected or refused on this
-        node.
-        """
-        self.source_access = source_access
         self.forwards_queries_to_source = False
         """Whether at least one user account has its queries forwarded to the source server (`--queries-as`)."""
         self._handed_over: set[Connection] = set()
@@ -135,26 +130,13 @@ class BinlogServer:
         """The temporary user accounts of point-in-time recoveries whose restored server has received all its
         transactions and disconnected. Other code removes the names once it has handled them.
         """
-        self.properties = properties
-        self.dumper = dumper
-        self.rsa_key = rsa_key
-        self.ssl_context = ssl_context
-        self.asking_context = asking_context
-        self.fingerprint = fingerprint
-        self.require_tls = require_tls
-        self.clock = clock
-        self._limiter = (
-            ConnectionLimiter("replicas", PortConnectionLimits.for_current_process().replicas)
-            if limiter is None
-            else limiter
-        )
         self.users = UserDirectory()
         self.revoked = RevokedClientCertificates()
         """The revoked client TLS certificates, with which logins are refused."""
         self.failed_logins = FailedLoginThrottle()
         self.replica_attach_attempts = ReplicaConnectionAttempts()
-        self.connections = ConnectionRegistry(properties, clock=clock)
-        self.semi_sync = metrics.SemiSyncMetrics(properties.channel_name)
+        self.connections = ConnectionRegistry(self.properties, clock=self.clock)
+        self.semi_sync = metrics.SemiSyncMetrics(self.properties.channel_name)
         self.password_limiter = trio.CapacityLimiter(PARALLEL_PASSWORD_CHECKS_MAX)
         self._nursery: trio.Nursery | None = None
         self._listening: trio.CancelScope | None = None
@@ -193,7 +175,7 @@ class BinlogServer:
 
     def problems(self) -> Iterator[Problem]:
         """Return the problems to report to an operator about this listener's limits on MySQL client connections."""
-        return self._limiter.problems()
+        return self.limiter.problems()
 
     async def start(self, address: Address) -> Address:
         """Start listening for replicas on `address`, replacing any earlier listening socket but keeping open
@@ -239,7 +221,7 @@ class BinlogServer:
         with trio.CancelScope() as scope:
             task_status.started(scope)
             assert self._nursery is not None, "it runs"
-            await self._limiter.serve(
+            await self.limiter.serve(
                 listeners, self._serve_connection, refuse=self._send_too_many_connections, nursery=self._nursery
             )
 
@@ -318,7 +300,7 @@ class BinlogServer:
         """Serve one accepted MySQL client connection until it ends. The caller handles exceptions and closes the
         socket.
         """
-        if (error := self._refusal()) is not None:
+        if (error := self.refusal()) is not None:
             await turn_client_away(stream, error)
             return
         stream.socket.setsockopt(trio.socket.SOL_SOCKET, trio.socket.SO_KEEPALIVE, 1)

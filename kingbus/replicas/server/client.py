@@ -392,7 +392,7 @@ class MySQLClientHandler:
         try:
             if classify_replica_refusal(error):
                 with trio.move_on_after(REFUSAL_REPORT_SECONDS_MAX):
-                    await self.server.report_ended_dumps()
+                    await self.server.tell_members()
         finally:
             await self._send_final_error(error)
 

@@ -102,7 +102,7 @@ class ClientAuthenticator:
                     self._tool_process = programs.percona_toolkit_process_id(attributes)
                     if self._is_repeated_percona_tool_login():
                         return await self._refuse_repeated_login()
-                    if self.server.wait_for_user_accounts and not await self.server.wait_for_user_accounts():
+                    if self.server.knows_accounts and not await self.server.knows_accounts():
                         await self._wire.send_final_error(node_catching_up_error())
                         return False
                     found = users.find_account_for_login(user, self._connection.host)
@@ -170,7 +170,7 @@ class ClientAuthenticator:
             await self._wire.send_final_error(access_denied_error(login.name, connection.host, using_password=True))
             return False
         server = self.server
-        if server.wait_for_cluster_identity and not await server.wait_for_cluster_identity() and self.is_server:
+        if server.has_identity and not await server.has_identity() and self.is_server:
             # Refuse a replica until a new cluster has chosen the server UUID that it presents, because the replica
             # would store a UUID that is about to change.
             await self._wire.send_final_error(internal_error("this node is still starting; try again later"))

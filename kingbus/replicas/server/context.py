@@ -43,9 +43,9 @@ class ServerContext(Protocol):
     connections: ConnectionRegistry
     semi_sync: metrics.SemiSyncMetrics
     finished_recovery_users: set[str]
-    wait_for_cluster_identity: Callable[[], Awaitable[bool]] | None
-    wait_for_user_accounts: Callable[[], Awaitable[bool]] | None
-    report_ended_dumps: Callable[[], Awaitable[None]]
+    has_identity: Callable[[], Awaitable[bool]] | None
+    knows_accounts: Callable[[], Awaitable[bool]] | None
+    tell_members: Callable[[], Awaitable[None]]
     source_access: SourceProxyConnector | None
 
     # The following attributes are needed to authenticate MySQL clients.
