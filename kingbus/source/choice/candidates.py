@@ -7,7 +7,7 @@ admin API.
 
 import contextlib
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
@@ -197,17 +197,17 @@ def add_channel_option_to_hint(found: PromotionAssessment, channel: str) -> Prom
     return replace(found, hint=f"if you trust this server with the source's password, check it with: {command}")
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class SourceCandidateChecker:
     """Checks, on an operator's request, whether the relay could replicate from given database servers.
 
     `refused` holds the address and credentials of the last server that answered but was rejected as a source.
     """
 
-    def __init__(self, *, relay: ChannelBinlogReader, inquiry: SourceExaminer, records: SourceChoiceStore) -> None:
-        self._relay = relay
-        self._inquiry = inquiry
-        self._records = records
-        self.refused: SourceLoginParameters | None = None
+    relay: ChannelBinlogReader
+    inquiry: SourceExaminer
+    records: SourceChoiceStore
+    refused: SourceLoginParameters | None = field(default=None, init=False)
 
     async def examine_server(
         self, login: SourceLoginParameters, context: SourceDecisionContext, *, waits: bool = True
@@ -215,9 +215,9 @@ class SourceCandidateChecker:
         """Decide whether the relay may replicate from a server that an operator wants to make the source. If the
         server's transactions have diverged from the relay's, record that in the Raft log.
         """
-        examined = await self._inquiry.examine(login, lambda: context, compare_seconds=COMPARE_SECONDS_MAX, waits=waits)
+        examined = await self.inquiry.examine(login, lambda: context, compare_seconds=COMPARE_SECONDS_MAX, waits=waits)
         if examined.source_decision.differs is not None:
-            await self._records.record_divergence(examined.source_decision.differs)
+            await self.records.record_divergence(examined.source_decision.differs)
         if not examined.source_decision.allows_replication and examined.report.info is not None:
             self.refused = login
         return examined
@@ -233,7 +233,7 @@ class SourceCandidateChecker:
         longer and the cause may be slow DNS. The current semi-sync source is also accepted while it has no free
         connection, because only the relay's acknowledgements can release its waiting commits.
         """
-        chosen, first = self._records.choice(config).address, None
+        chosen, first = self.records.choice(config).address, None
         context = SourceDecisionContext(health="lost", is_requested_by_operator=True)
         with own_delay.move_on_after(CHECK_SECONDS_MAX):
             for address in dict.fromkeys([chosen, *config.addresses]):
@@ -243,14 +243,14 @@ class SourceCandidateChecker:
                 decision, info = examined.source_decision, examined.report.info
                 if info is not None and allows_start(decision, is_chosen=address == chosen):
                     if decision.allows_replication:
-                        await self._records.settle(info.server_uuid)
-                    self._inquiry.binlog_size = info.max_binlog_size
+                        await self.records.settle(info.server_uuid)
+                    self.inquiry.binlog_size = info.max_binlog_size
                     return info
                 first = first or examined
-        stored = self._relay.state.source_config
+        stored = self.relay.state.source_config
         is_stored = stored is not None and stored.addresses == config.addresses
         is_busy = first is not None and isinstance(first.report.failure, SourceBusyError)
-        may_wait = is_busy and is_stored and self._inquiry.matches_stored_credentials(config, password)
+        may_wait = is_busy and is_stored and self.inquiry.matches_stored_credentials(config, password)
         if first is not None and not (may_wait and config.semi_sync):
             refusal = SourceCheckError(first.source_decision.text, hint=first.source_decision.hint)
             raise refusal from first.report.failure
@@ -272,15 +272,15 @@ class SourceCandidateChecker:
         The server is trusted with the password, so the address must be configured, or named by an operator as a source.
         This takes at most 10 s, or 15 s for a slow source. Raises SourceCheckError.
         """
-        address = address or self._records.choice(config).address
+        address = address or self.records.choice(config).address
         login = SourceLoginParameters(config=config, address=address, password=Secret(password), is_trusted=True)
         seconds = login_timeout_seconds(config, CHECK_SECONDS_MAX)
         with own_delay.move_on_after(seconds):
             try:
-                info = await self._inquiry.info(login)
+                info = await self.inquiry.info(login)
             except KingbusError as error:
                 raise SourceCheckError(str(error), hint=error.hint) from error
-            for _, reason in iter_settings_blocking_replication(self._inquiry.collect_relay_source_state(login), info):
+            for _, reason in iter_settings_blocking_replication(self.inquiry.collect_relay_source_state(login), info):
                 raise SourceCheckError(f"{address}: {reason}")
             return info
         raise SourceCheckError(f"{address}: no answer within {seconds:.0f} s", hint=format_login_timeout_hint(seconds))
@@ -288,8 +288,8 @@ class SourceCandidateChecker:
     async def query_max_binlog_size(self, config: SourceConfig, password: str) -> int:
         """Read the source's max_binlog_size. Return 0 if the source does not answer within 3 s."""
         with trio.move_on_after(BINLOG_SIZE_QUERY_SECONDS_MAX), contextlib.suppress(KingbusError):
-            self._inquiry.binlog_size = (await self.query_server_info(config, password)).max_binlog_size
-            return self._inquiry.binlog_size
+            self.inquiry.binlog_size = (await self.query_server_info(config, password)).max_binlog_size
+            return self.inquiry.binlog_size
         return 0
 
     async def rank_failover_candidates(
@@ -301,7 +301,7 @@ class SourceCandidateChecker:
         found: dict[str, PromotionAssessment] = {}
 
         async def examine_one(login: SourceLoginParameters) -> None:
-            examined = await self._inquiry.examine(
+            examined = await self.inquiry.examine(
                 login,
                 lambda: context,
                 compare_seconds=COMPARE_SECONDS_MAX,
@@ -310,7 +310,7 @@ class SourceCandidateChecker:
             )
             found[login.address] = examination_to_assessment(examined)
             if reads_ddl:
-                columns = await self._inquiry.read_redefined_columns(login, examined, seconds=COMPARE_SECONDS_MAX)
+                columns = await self.inquiry.read_redefined_columns(login, examined, seconds=COMPARE_SECONDS_MAX)
                 found[login.address] = replace(found[login.address], redefined_columns=columns)
 
         seconds = login_timeout_seconds(logins[0].config, CANDIDATE_QUERY_SECONDS_MAX)
@@ -346,7 +346,7 @@ class SourceCandidateChecker:
             firsts[uuid, tag] = min(first, firsts.get((uuid, tag), first))
         times = []
         for (uuid, tag), first in list(firsts.items())[:_LAG_LOOKUP_UUIDS_MAX]:
-            stored = await find_stored_transaction(self._relay, uuid, tag, first)
+            stored = await find_stored_transaction(self.relay, uuid, tag, first)
             if stored is not None:
                 times.append(stored[0].event_timestamp)
-        return max(0, self._relay.state.last_event_time - min(times)) if times else None
+        return max(0, self.relay.state.last_event_time - min(times)) if times else None

@@ -12,7 +12,7 @@ from kingbus.problems import Effect, Problem, ProblemCode
 from kingbus.servers.errors import MissingTransactionsError
 from kingbus.servers.server_info import SourceInfo, is_current_source
 from kingbus.source.choice.flavors.server_sets import COMPARED_TRANSACTIONS_MAX, Gtid
-from kingbus.state.choice import select_gtids_written_by
+from kingbus.state.choice import decode_optional_gtid_set, encode_optional_gtid_set, select_gtids_written_by
 from kingbus.state.divergence import DIVERGENCE_REASON_CHARS_MAX
 from kingbus.state.old_records import derive_divergence_kind
 from kingbus.texts import remove_backticks
@@ -126,7 +126,7 @@ def decode_diverged_gtids(differs: HistoryDiffers) -> GtidSet:
     """Return the GTIDs about which a database server and the relay disagree, from the stored record of their
     divergence. The set is empty if the transactions had no GTIDs.
     """
-    return GtidSet.decode(differs.lost) if differs.lost else GtidSet()
+    return decode_optional_gtid_set(differs.lost)
 
 
 def differing(info: SourceInfo, kind: DivergenceKind, lost: GtidSet) -> HistoryDiffers:
@@ -138,7 +138,7 @@ def differing(info: SourceInfo, kind: DivergenceKind, lost: GtidSet) -> HistoryD
         source_address=info.address,
         kind=kind.value,
         reason=f"{info.address} {_DIVERGENCE_MESSAGES[kind].format(lost)}"[:DIVERGENCE_REASON_CHARS_MAX],
-        lost=lost.encode() if lost else b"",
+        lost=encode_optional_gtid_set(lost),
     )
 
 

@@ -11,7 +11,7 @@ The relay's last transaction must also have a GTID, which then stands for all ea
 
 from collections.abc import Awaitable, Callable
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 import trio
@@ -92,23 +92,23 @@ def _list_last_gtids(state: RelayState) -> GtidSet:
     return GtidSet() if file is None else state.executed.subtract(GtidSet.decode(state.previous_gtids(file)))
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class ChangeToGtidsTask:
     """Makes the change during one session by position. The change ends that session."""
 
-    def __init__(self, *, node: ProposingRaftNode, relay: ChannelBinlogReader, session: int) -> None:
-        self._node = node
-        self._relay = relay
-        self._session = session
-        self._mark: Mark | None = None
-        self._asked_at: tuple[int, int] | None = None
-        """Where the relay's log ended when the source was last asked."""
+    node: ProposingRaftNode
+    relay: ChannelBinlogReader
+    session: int
+    _mark: Mark | None = field(default=None, init=False)
+    _asked_at: tuple[int, int] | None = field(default=None, init=False)
+    """Where the relay's log ended when the source was last asked."""
 
     async def ask(self, connection: SourceConnection) -> bool:
         """Take a mark, and change if the relay has all that the source has. Return whether it has changed."""
-        state = self._relay.state
+        state = self.relay.state
         if state.source is None or state.source.gtid_mode != "ON":
             return False
-        end, at_relay = self._relay.state.visible.place, state.executed.copy()
+        end, at_relay = self.relay.state.visible.place, state.executed.copy()
         if (await connection.settings()).gtid_mode != "ON":
             return False
         committed, _, owned = await connection.gtid_sets()
@@ -120,14 +120,14 @@ class ChangeToGtidsTask:
         if plan_change(state, mark, is_at_end=True) is None:
             return False
         is_at_end = await connection.ends_at(state.files[-1].name, end[1]) and await self._ends_with_gtids()
-        return is_at_end and end == self._relay.state.visible.place and await self._change(mark, is_at_end=True)
+        return is_at_end and end == self.relay.state.visible.place and await self._change(mark, is_at_end=True)
 
     async def run(self, connect: Callable[[], Awaitable[SourceConnection]]) -> None:
         """Return once the relay has changed. Ask the source for a mark, and again whenever the log has paused."""
-        seen, retry_at = self._relay.state.visible.place, 0.0
+        seen, retry_at = self.relay.state.visible.place, 0.0
         while self._mark is None or not await self._change(self._mark, is_at_end=False):
             await trio.sleep(_POLL_SECONDS)
-            source, before, seen = self._relay.state.source, seen, self._relay.state.visible.place
+            source, before, seen = self.relay.state.source, seen, self.relay.state.visible.place
             if source is None or source.gtid_mode != "ON":
                 self._mark = None
             elif (self._mark is None or before == seen != self._asked_at) and trio.current_time() >= retry_at:
@@ -141,27 +141,27 @@ class ChangeToGtidsTask:
 
     async def _ends_with_gtids(self) -> bool:
         """Return whether the relay's last file with a GTID, and all later ones, have no anonymous transaction."""
-        state = self._relay.state
+        state = self.relay.state
         file = find_last_file_with_gtids(state)
         # A change of `gtid_mode` begins a file, so the source's newest file has only transactions with GTIDs.
         if file is None or file is state.files[-1]:
             return file is not None
-        rows = await self._relay.read_rows(file.first_index - 1, _IDLE_BATCHES_MAX)
+        rows = await self.relay.read_rows(file.first_index - 1, _IDLE_BATCHES_MAX)
         if file.cut_position or len(rows) >= _IDLE_BATCHES_MAX:
             return False
         for row in rows:
-            if not all(run.uuid for run in (await self._relay.read_outline(row)).batch_metadata.gtid_runs):
+            if not all(run.uuid for run in (await self.relay.read_outline(row)).batch_metadata.gtid_runs):
                 return False
         return True
 
     async def _change(self, mark: Mark, *, is_at_end: bool) -> bool:
-        state = self._relay.state
+        state = self.relay.state
         change = plan_change(state, mark, is_at_end=is_at_end)
         if change is None:
             return False
-        settings = SourceSettings(channel=state.channel, session=self._session, change_to_gtids=change)
-        await propose_and_wait_until_applied(self._node, Command(source_settings=settings))
-        config = self._relay.state.source_config
+        settings = SourceSettings(channel=state.channel, session=self.session, change_to_gtids=change)
+        await propose_and_wait_until_applied(self.node, Command(source_settings=settings))
+        config = self.relay.state.source_config
         if config is None or config.awaits_gtids:
             return False
         _log.info("the relay has changed to GTIDs", passed=str(GtidSet.decode(change.passed)))

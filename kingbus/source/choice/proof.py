@@ -116,7 +116,7 @@ class TransactionHistoryComparer:
         self._is_short_of_connections = is_short_of_connections
         if lost := self._sets.find_irrecoverable_gtids(known.required_gtids, known.source, known.position):
             self.proof = HistoryComparison()
-            with self._limit_time_and_ignore_errors():
+            with trio.move_on_after(DIVERGENCE_SEARCH_SECONDS_MAX), contextlib.suppress(KingbusError):
                 await self._record_reused_gtids_before_loss(lost)
             return
         differs = known.find_recorded_divergence(info.server_uuid)
@@ -238,15 +238,6 @@ class TransactionHistoryComparer:
                     return str(lost)
         return ""
 
-    def _limit_time_and_ignore_errors(self) -> contextlib.ExitStack:
-        """Return a context manager that gives up after `DIVERGENCE_SEARCH_SECONDS_MAX` and suppresses KingbusError. It
-        wraps the optional search for further differing transactions, once one difference is certain.
-        """
-        stack = contextlib.ExitStack()
-        stack.enter_context(trio.move_on_after(DIVERGENCE_SEARCH_SECONDS_MAX))
-        stack.enter_context(contextlib.suppress(KingbusError))
-        return stack
-
     def _is_transaction_comparable(self, stored: ComparableTransactionPrefix) -> bool:
         """Return whether the relay's transaction `stored` can be compared with the server's copy: it is not empty, the
         server is required to have it, and it is still in the server's binary log.
@@ -338,7 +329,7 @@ class TransactionHistoryComparer:
             return HistoryComparison(matching_gtid=sample.gtid)
         uuid, tag, last = sample.gtid
         self._record_differing_gtids(uuid, tag, last, last, is_emptied=shown.transaction_sample.is_empty)
-        with self._limit_time_and_ignore_errors():
+        with trio.move_on_after(DIVERGENCE_SEARCH_SECONDS_MAX), contextlib.suppress(KingbusError):
             await self._bisect_first_differing_gtid(uuid, tag, last)
         assert self.proof is not None
         return self.proof

@@ -3,6 +3,7 @@ transactions that diverge from the relay's.
 """
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
@@ -132,23 +133,19 @@ def _give_up_harmless(choice: SourceChoice, harmless: GtidSet) -> None:
         choice.given_up = encode_optional_gtid_set(decode_optional_gtid_set(choice.given_up).union(harmless))
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class SourceChoiceStore:
     """Reads and updates the Raft log's records about one replication channel's database servers: which server is the
     source, and which servers have diverged from the relay.
     """
 
-    def __init__(
-        self, *, node: ProposingRaftNode, relay: ChannelBinlogReader, lowest_version: Callable[[], int]
-    ) -> None:
-        """Create the access to a channel's records in the Raft log. `lowest_version` returns the newest version of log
-        entries that every node understands.
-        """
-        self._node = node
-        self._relay = relay
-        self.lowest_version = lowest_version
-        self.stored = BroadcastNotification()
-        self.found_safe_at: float | None = None
-        """When, by trio's clock, a poll last proved that the relay has every confirmed commit."""
+    node: ProposingRaftNode
+    relay: ChannelBinlogReader
+    lowest_version: Callable[[], int]
+    """Returns the newest version of log entries that every node understands."""
+    stored: BroadcastNotification = field(default_factory=BroadcastNotification, init=False)
+    found_safe_at: float | None = field(default=None, init=False)
+    """When, by trio's clock, a poll last proved that the relay has every confirmed commit."""
 
     # The following methods read and change the record of which database server is the source.
 
@@ -156,7 +153,7 @@ class SourceChoiceStore:
         """Return the record of which database server is the source, adjusted as if the source configuration were
         `config`. `config` may be a proposed configuration that is not stored yet.
         """
-        state = self._relay.state
+        state = self.relay.state
         if state.choice is not None:
             return update_source_for_new_config(state.choice, state.executed, state.source_config, config, state.source)
         stored = state.source_config
@@ -169,7 +166,7 @@ class SourceChoiceStore:
         """Store in the Raft log which database server is the source. Raises ConcurrentSourceChoiceUpdateError if a
         concurrent change was stored first, and passes on the errors of the Raft proposal.
         """
-        state, proposed = self._relay.state, copy_protobuf_message(choice)
+        state, proposed = self.relay.state, copy_protobuf_message(choice)
         proposed.channel = state.channel
         if state.choice is None:
             proposed.number = 1
@@ -177,9 +174,9 @@ class SourceChoiceStore:
             record_roles_after_source_change(state.choice, proposed)
             mark_wiped_servers_suspect(proposed)
             mark_servers_with_extra_rows(state.choice, proposed)
-        await propose_and_wait_until_applied(self._node, Command(source_choice=proposed))
+        await propose_and_wait_until_applied(self.node, Command(source_choice=proposed))
         self.stored.notify_all_waiters()
-        if self._relay.state.choice != proposed:
+        if self.relay.state.choice != proposed:
             raise ConcurrentSourceChoiceUpdateError(
                 "the change of source was not stored, because another source was chosen meanwhile"
             )
@@ -189,13 +186,13 @@ class SourceChoiceStore:
         """Whether the Raft log has a record of the selected source. Promotions, the source's semi-sync safety, the
         database servers and what guards have left undone are all stored in that record.
         """
-        return self._relay.state.choice is not None
+        return self.relay.state.choice is not None
 
     def list_recorded_servers(self) -> list[DatabaseInstance]:
         """Return the database servers (the source and its replicas) that are registered in the Raft log, or an empty
         list if no source is configured.
         """
-        config = self._relay.state.source_config
+        config = self.relay.state.source_config
         if config is None or not config.addresses:
             return []
         return list_instances(self.choice(config), config)
@@ -206,7 +203,7 @@ class SourceChoiceStore:
         If another record is stored first, `change` is applied again. Raises the same errors as `store_source_choice`.
         """
         for tries_left in reversed(range(_CHOICE_UPDATE_ATTEMPTS)):
-            present = self._relay.state.choice
+            present = self.relay.state.choice
             assert present is not None, "see `is_source_chosen`"
             wanted = copy_protobuf_message(present)
             # kingbus 0.4.0 only flagged a server as wiped. Convert that flag to the current "may have lost rows"
@@ -242,7 +239,7 @@ class SourceChoiceStore:
         Raises the errors of `store_source_choice`.
         """
         place = choice.place
-        place.CopyFrom(build_place(self._relay.state, server_uuid, found.ranges, is_gap=is_gap))
+        place.CopyFrom(build_place(self.relay.state, server_uuid, found.ranges, is_gap=is_gap))
         place.after_file, place.after_position = found.relay_end
         await self.store_source_choice(choice)
         _log.warning(
@@ -267,13 +264,13 @@ class SourceChoiceStore:
     async def learn_copies(self, copies: Sequence[Copy]) -> None:
         """Record the copies of a relay that is the source, before their transactions are waived here too."""
         for copy in copies:
-            choice = self._relay.state.choice
+            choice = self.relay.state.choice
             if choice is not None and all(each.own != copy.own.encode() for each in choice.copies):
                 await self.record_copy(copy)
 
     async def record_copy(self, copy: Copy) -> bool:
         """Record a copy that is about to be waived. Return whether that took a revision of the source's record."""
-        choice, record = self._relay.state.choice, SourceCopy(own=copy.own.encode(), originals=copy.originals.encode())
+        choice, record = self.relay.state.choice, SourceCopy(own=copy.own.encode(), originals=copy.originals.encode())
         if choice is None or record in choice.copies:
             return False
         await self.update_source_choice(lambda wanted: wanted.copies.append(record))
@@ -281,7 +278,7 @@ class SourceChoiceStore:
 
     async def record_waiver_time(self, known: RelaySourceState, info: SourceInfo) -> None:
         """Record that all waived transactions are older than `info`, which is of an accepted source."""
-        state = self._relay.state
+        state = self.relay.state
         if state.choice is None:
             return
         is_accepted = known.is_at_unproven_switch or bool(state.accepted_gap)
@@ -294,14 +291,14 @@ class SourceChoiceStore:
 
         Those that are `harmless` will not count against a server that has them, once another one is the source.
         """
-        state = self._relay.state
+        state = self.relay.state
         # A relay that is the source also names transactions that this one stores. Only harmless ones are given up.
         stored = gtids.intersect(state.executed).subtract(state.purged).subtract(state.accepted_lost_gtids)
-        if stored and state.choice is not None and await are_stored_transactions_harmless(self._relay, stored):
+        if stored and state.choice is not None and await are_stored_transactions_harmless(self.relay, stored):
             await self.update_source_choice(partial(_add_harmless, stored))
         if gtids and (gtids := select_waivable_gtids(state, gtids)):
             waiver = AcceptGap(channel=state.channel, gtids=gtids.encode(), waives=True)
-            await propose_and_wait_until_applied(self._node, Command(accept_gap=waiver))
+            await propose_and_wait_until_applied(self.node, Command(accept_gap=waiver))
             _log.warning("readers go on without errant transactions", gtids=str(gtids))
             known = gtids.intersect(harmless or GtidSet())
             if known and state.choice is not None:
@@ -311,23 +308,23 @@ class SourceChoiceStore:
 
     def differing(self) -> dict[str, HistoryDiffers]:
         """Return the records of the servers whose transactions have diverged from the relay's, by server UUID."""
-        return {record.source_uuid: record for record in self._relay.state.differing.records()}
+        return {record.source_uuid: record for record in self.relay.state.differing.records()}
 
     async def record_divergence(self, differs: HistoryDiffers) -> None:
         """Record in the Raft log that a server's transactions have diverged from the relay's. The record is needed
         because the server may later purge the binlog files that prove the divergence.
         """
-        if self._relay.state.differing.get_divergence(differs.source_uuid) is None:
+        if self.relay.state.differing.get_divergence(differs.source_uuid) is None:
             await self._propose(differs)
 
     async def settle(self, source_uuid: str) -> None:
         """Delete the record that the server `source_uuid` has transactions that diverge from the relay's, after an
         operator has resolved the divergence.
         """
-        if self._relay.state.differing.get_divergence(source_uuid) is not None:
+        if self.relay.state.differing.get_divergence(source_uuid) is not None:
             await self._propose(HistoryDiffers(source_uuid=source_uuid.lower(), settled=True))
 
     async def _propose(self, differs: HistoryDiffers) -> None:
         command = Command(history_differs=differs)
-        command.history_differs.channel = self._relay.state.channel
-        await propose_and_wait_until_applied(self._node, command)
+        command.history_differs.channel = self.relay.state.channel
+        await propose_and_wait_until_applied(self.node, command)

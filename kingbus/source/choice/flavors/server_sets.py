@@ -7,6 +7,7 @@ replicated. `position` is the relay's MariaDB GTID position, needed if that diff
 """
 
 from abc import ABC, abstractmethod
+from dataclasses import dataclass
 from typing import ClassVar, Final, TypeAlias
 
 from kingbus.binlog.gtid import GtidSet
@@ -29,6 +30,7 @@ def filter_gtids_originating_on_server(info: SourceInfo, gtids: GtidSet) -> Gtid
     return found.union(select_gtids_written_by(info.group_name, gtids)) if info.group_name else found
 
 
+@dataclass(eq=False, repr=False)
 class ServerGtidSets(ABC):
     """The GTID sets that one server has reported, with methods that compare them with the relay's."""
 
@@ -38,9 +40,7 @@ class ServerGtidSets(ABC):
     """Whether a server can make up for missing GTIDs by committing empty transactions under them.
     This works on MySQL, but not on MariaDB.
     """
-
-    def __init__(self, info: SourceInfo) -> None:
-        self.info = info
+    info: SourceInfo
 
     # The following methods find transactions that the relay has and the database server lacks.
 

@@ -99,14 +99,14 @@ class _Search:
         )
 
 
+@dataclass(eq=False, repr=False)
 class PlaceFinder:
     """Runs one channel's searches while `run` does."""
 
-    def __init__(self, relay: ChannelBinlogReader) -> None:
-        self._relay = relay
-        self._nursery: trio.Nursery | None = None
-        self._searches: dict[_SearchKey, _Search] = {}
-        self._window: Window | None = None
+    relay: ChannelBinlogReader
+    _nursery: trio.Nursery | None = field(default=None, init=False)
+    _searches: dict[_SearchKey, _Search] = field(default_factory=dict, init=False)
+    _window: Window | None = field(default=None, init=False)
 
     async def run(self) -> None:
         try:
@@ -163,7 +163,7 @@ class PlaceFinder:
             if len(self._searches) == SEARCHES_MAX:
                 oldest = min(self._searches, key=lambda each: self._searches[each].waiting)
                 self._searches.pop(oldest).scope.cancel()
-            self._searches[key] = _Search(access=access, at=at, served=ServedDmlReader(self._relay))
+            self._searches[key] = _Search(access=access, at=at, served=ServedDmlReader(self.relay))
             self._nursery.start_soon(self._serve, key, self._searches[key])
         return self._searches[key]
 
@@ -189,8 +189,8 @@ class PlaceFinder:
     async def _run_round(self, search: _Search) -> None:
         search.failure = None
         try:
-            if self._window is None or self._window.end != self._relay.state.visible.place:
-                self._window = await read_window(self._relay)
+            if self._window is None or self._window.end != self.relay.state.visible.place:
+                self._window = await read_window(self.relay)
             try:
                 await _read_on(search, self._window)
             except LOST_FILE_ERRORS:

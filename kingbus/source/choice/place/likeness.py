@@ -67,17 +67,6 @@ def take_samples(found: Iterable[tuple[Transactions, int]]) -> list[Sample]:
     return samples
 
 
-class Neighbourhood:
-    """The first transactions of the relay's origins after a named place."""
-
-    def __init__(self) -> None:
-        self.following: list[Sample] = []
-
-    def add_following(self, found: Transactions, numbers: Sequence[int]) -> None:
-        if len(self.following) < COMPARED_MAX:
-            self.following += take_samples((found, number) for number in numbers[:COMPARED_MAX])
-
-
 def compare_ends(ours: Sequence[Sample], theirs: Sequence[Sample], following: Sequence[Sample]) -> PlaceFit:
     """Compare the relay's last transactions with the server's last ones before a place, both the newest first."""
     if not ours:

@@ -16,7 +16,7 @@ from kingbus.inputs.places import Place
 from kingbus.mysql.providers import Provider
 from kingbus.pb.command_pb2 import FileStart
 from kingbus.source.choice.columns import ColumnDifference
-from kingbus.source.choice.place.likeness import SAMPLES_MAX, Neighbourhood
+from kingbus.source.choice.place.likeness import COMPARED_MAX, SAMPLES_MAX, Sample, take_samples
 from kingbus.source.choice.place.tables import TableComparison
 from kingbus.source.choice.place.twins import LastSecond
 from kingbus.source.choice.place.unread import UnreadChanges
@@ -88,7 +88,8 @@ class LogMatcher:
         """`at`, once it has turned out to lie between two transactions."""
         self.reshaped: dict[str, ColumnDifference] = {}
         """The tables for which the server has logged one of the relay's transactions with other columns, and how."""
-        self.neighbourhood = Neighbourhood()
+        self.following: list[Sample] = []
+        """The first transactions of the relay's origins after a named place."""
         self.last_second = LastSecond(window if at is not None else Window(parts=()))
         is_blind = at is not None and self.last_second.is_blind and window.source_id != server_id
         self.unread = UnreadChanges(window) if is_blind else None
@@ -283,7 +284,8 @@ class LogMatcher:
         count = len(related)
         if self.named is not None:
             count = int(np.searchsorted(found.starts[related], self.named.position)) if self.named.file == file else 0
-            self.neighbourhood.add_following(found, related[count : count + SAMPLES_MAX].tolist())
+            if len(self.following) < COMPARED_MAX:
+                self.following += take_samples((found, each) for each in related[count : count + COMPARED_MAX].tolist())
         if count:
             self._tables.add_preceding(found, related[:count][found.stamps[related[:count]] == 0])
             self._recent.append((found, related[:count][-SAMPLES_MAX:].tolist()))

@@ -4,6 +4,7 @@ For each table, the last such transaction counts, because the old source may hav
 epochs are not compared, since a change of source has settled them.
 """
 
+from dataclasses import dataclass
 from functools import cached_property
 
 import numpy as np
@@ -14,19 +15,19 @@ from kingbus.source.choice.place.window import Window
 from kingbus.source.choice.transactions import Transactions
 
 
+@dataclass(eq=False, repr=False)
 class TableComparison:
     """Is fed a server's log in order. `differences` describes the columns of each table that differs."""
 
-    def __init__(self, window: Window, differences: dict[str, ColumnDifference]) -> None:
-        self._window = window
-        self.differences = differences
+    window: Window
+    differences: dict[str, ColumnDifference]
 
     def add_shared(self, found: Transactions, theirs: Int64Array, ours: Int64Array) -> None:
         """Compare the transactions `theirs` among `found` with the same ones, `ours`, in the window."""
-        is_due = ours >= self._window.of_earlier_epochs
+        is_due = ours >= self.window.of_earlier_epochs
         theirs, ours = theirs[is_due], ours[is_due]
         for number in found.select_last_of_tables(theirs):
-            part, at = self._window.locate(int(ours[np.searchsorted(theirs, number)]))
+            part, at = self.window.locate(int(ours[np.searchsorted(theirs, number)]))
             known = part.read_tables(at)
             for name, table in found.read_tables(number).items():
                 if name in known:
@@ -50,8 +51,8 @@ class TableComparison:
     @cached_property
     def _last_tables(self) -> dict[str, tuple[int, int, LoggedTable]]:
         """The origin, second and map of each table's last transaction in the window."""
-        tables, earlier = {}, self._window.of_earlier_epochs
-        for part in self._window.parts:
+        tables, earlier = {}, self.window.of_earlier_epochs
+        for part in self.window.parts:
             seconds = part.read_seconds()
             for number in part.select_last_of_tables(np.arange(max(0, earlier), len(part))):
                 for name, table in part.read_tables(number).items():

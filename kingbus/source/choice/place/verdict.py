@@ -200,7 +200,7 @@ class _Judge:
             return verdict
         ours, theirs = take_samples(self._window.iter_backwards()), take_samples(found.list_preceding())
         twins = found.last_second.count_twins()
-        likeness = twins.check(named, compare_ends(ours, theirs, found.neighbourhood.following))
+        likeness = twins.check(named, compare_ends(ours, theirs, found.following))
         if self._follows_lacked_change(named):
             likeness = PlaceFit.TOO_LATE
         if likeness in {PlaceFit.TOO_EARLY, PlaceFit.TOO_LATE}:
