@@ -10,6 +10,7 @@ import math
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -101,6 +102,7 @@ class _DeletionGracePeriods:
             self._running.append((now + OBJECT_DELETION_DELAY_SECONDS, oldest))
 
 
+@dataclass(eq=False, kw_only=True)
 class ArchiveCleaner:
     """Deletes binlog files from the archive once they exceed the configured age or size limit.
 
@@ -109,31 +111,19 @@ class ArchiveCleaner:
     archive lists backups that this cluster does not know. Files and uploads are old only by `proven_time`.
     """
 
-    def __init__(
-        self,
-        *,
-        log: ChannelBinlogReader,
-        catalogue: ArchivedFileCatalogue,
-        runner: ThreadRunner,
-        leads: Callable[[], bool],
-        refresh: Callable[[], Awaitable[None]],
-        read: Callable[[], Awaitable[set[str] | None]],
-        require_own: Callable[[], Awaitable[None]],
-        keep: RetentionLimits,
-        proven_time: Callable[[], float],
-        clock: Callable[[], float] = time.time,
-    ) -> None:
-        self._log = log
-        self._catalogue = catalogue
-        self._store = catalogue.store
-        self._runner = runner
-        self._leads = leads
-        self._refresh = refresh
-        self._read = read
-        self._require_own = require_own
-        self._keep = keep
-        self._clock = clock
-        self._proven_time = proven_time
+    log: ChannelBinlogReader
+    catalogue: ArchivedFileCatalogue
+    runner: ThreadRunner
+    leads: Callable[[], bool]
+    refresh: Callable[[], Awaitable[None]]
+    read: Callable[[], Awaitable[set[str] | None]]
+    require_own: Callable[[], Awaitable[None]]
+    keep: RetentionLimits
+    proven_time: Callable[[], float]
+    clock: Callable[[], float] = time.time
+
+    def __post_init__(self) -> None:
+        self._store = self.catalogue.store
         self._has_warned_of_unknown = False
         self._excess: RetentionLimitExceededReport | None = None
         self._excess_since = 0.0
@@ -152,7 +142,7 @@ class ArchiveCleaner:
         `OVER_LIMIT_REPORT_DELAY_SECONDS`; otherwise None. Always None on a Raft follower, because only the leader
         deletes files.
         """
-        if self._excess is None or not self._leads():
+        if self._excess is None or not self.leads():
             return None
         return self._excess if trio.current_time() >= self._excess_since + OVER_LIMIT_REPORT_DELAY_SECONDS else None
 
@@ -171,19 +161,19 @@ class ArchiveCleaner:
         Return True if the deletion was blocked because a cluster member is reading, or may be reading, the files.
         Raises ArchiveError.
         """
-        now = self._proven_time()
-        is_known = self._catalogue.read_at is not None and bool(self._log.state.files)
-        if is_known and not self._keep.has_no_limits:
+        now = self.proven_time()
+        is_known = self.catalogue.read_at is not None and bool(self.log.state.files)
+        if is_known and not self.keep.has_no_limits:
             # Raft followers also track how long ago files were removed from the archive's catalogue. A follower that
             # becomes the leader can then delete the files' data without waiting out the delay again.
             self._start_deletion_grace_periods()
-        if not is_known or not self._leads():
+        if not is_known or not self.leads():
             self._swept_before, self._swept_at, self._excess = 0, -math.inf, None
             return False
         await self._abort_abandoned_uploads()
-        if self._keep.has_no_limits:
+        if self.keep.has_no_limits:
             return False
-        has_unknown_backups = PLACEHOLDER_BACKUP_NAME in self._log.state.backups
+        has_unknown_backups = PLACEHOLDER_BACKUP_NAME in self.log.state.backups
         if has_unknown_backups and not self._has_warned_of_unknown:
             _log.warning(UNKNOWN_BACKUPS_WARNING)
         self._has_warned_of_unknown = has_unknown_backups
@@ -194,16 +184,16 @@ class ArchiveCleaner:
             return False
         # Delete nothing while some old archived files cannot be decrypted. Those files would remain, and deleting newer
         # ones would leave a hole in the binlog history.
-        if self._catalogue.locked:
+        if self.catalogue.locked:
             await self._record_over_limit_reason(now, ())
             return False
         is_held_up = False
         names: Collection[str] | None = ()
         if await self._find_deletable_files(now):
-            await self._require_own()
+            await self.require_own()
             # Reload the list of archived files, because a previous Raft leader may already have deleted the expired
             # files.
-            await self._refresh()
+            await self.refresh()
             names = await self._files_being_read()
             files = await self._find_deletable_files(now, names) if names is not None else []
             await self._delete_catalogue_entries(files)
@@ -220,9 +210,9 @@ class ArchiveCleaner:
         if trio.current_time() < self._next_abort_at:
             return
         # The store measures ages by this machine's clock.
-        dropped, seconds = 0, ABANDONED_UPLOAD_AGE_SECONDS + self._clock() - self._proven_time()
+        dropped, seconds = 0, ABANDONED_UPLOAD_AGE_SECONDS + self.clock() - self.proven_time()
         for prefix in (BINLOG_FILES_OBJECT_KEY_PREFIX, PARTIAL_UPLOADS_KEY_PREFIX, CATALOGUE_OBJECT_KEY_PREFIX):
-            dropped += await self._runner(self._store.abort_stale_uploads, prefix, seconds)
+            dropped += await self.runner(self._store.abort_stale_uploads, prefix, seconds)
         self._next_abort_at = trio.current_time() + CLEANUP_INTERVAL_SECONDS
         if dropped:
             _log.info("aborted uploads that nobody finished", uploads=dropped)
@@ -231,30 +221,30 @@ class ArchiveCleaner:
         """Return the names of the archived binlog files that any node is currently reading, which must not be deleted.
         Return None if that is unknown.
         """
-        read = await self._read()
+        read = await self.read()
         return None if read is None else {_binlog_name_from_key(each) for each in read}
 
     async def _find_deletable_files(self, now: float, read: Collection[str] = ()) -> list[ArchivedFile]:
-        state, files = self._log.state, self._catalogue.entries()
+        state, files = self.log.state, self.catalogue.entries()
         if self._find_recovery_needing_oldest_file(files):
             return []
         decide = partial(
             select_files_to_delete,
             files,
-            self._keep,
+            self.keep,
             first_held=state.files[0].ordinal,
             read=read,
             backups=list(state.backups.values()),
             losses=Losses(state.accepted_lost_gtids, state.copies),
             now=now,
         )
-        return await self._runner(decide)
+        return await self.runner(decide)
 
     def _find_recovery_needing_oldest_file(self, files: list[ArchivedFile]) -> str:
         """Return the name of an active point-in-time recovery that needs the oldest archived binlog file, which must
         therefore not be deleted. Return "" if there is no such recovery.
         """
-        needs = iter_files_needed_by_recoveries(self._log.state.users, [each.row for each in files[:1]], 0)
+        needs = iter_files_needed_by_recoveries(self.log.state.users, [each.row for each in files[:1]], 0)
         return next((need.replica for need in needs), "")
 
     async def _record_over_limit_reason(self, now: float, read: Collection[str] | None) -> None:
@@ -264,9 +254,9 @@ class ArchiveCleaner:
         `read` holds the names of the files that cluster members are reading, or is None if a member has not reported
         its files.
         """
-        state, files = self._log.state, self._catalogue.entries()
+        state, files = self.log.state, self.catalogue.entries()
         obstacle: tuple[RetentionReason, str] | None = None
-        if self._catalogue.locked:
+        if self.catalogue.locked:
             obstacle = "key", ""
         elif recovery := self._find_recovery_needing_oldest_file(files):
             obstacle = "recovery", recovery
@@ -275,7 +265,7 @@ class ArchiveCleaner:
         decide = partial(
             explain_undeletable_excess_files,
             files,
-            self._keep,
+            self.keep,
             first_held=state.files[0].ordinal,
             read=read or (),
             backups=state.backups,
@@ -283,17 +273,17 @@ class ArchiveCleaner:
             obstacle=obstacle,
             now=now,
         )
-        found = await self._runner(decide)
+        found = await self.runner(decide)
         if self._excess is None:
             self._excess_since = trio.current_time()
         self._excess = found
 
     async def _delete_catalogue_entries(self, files: list[ArchivedFile]) -> None:
         for file in files[:CATALOGUE_DELETIONS_PER_ROUND]:
-            if not self._leads():
+            if not self.leads():
                 return
-            await self._runner(self._store.delete, file.catalogue_entry_key)
-            self._catalogue.update_cache([(file.catalogue_entry_key, None)])
+            await self.runner(self._store.delete, file.catalogue_entry_key)
+            self.catalogue.update_cache([(file.catalogue_entry_key, None)])
             metrics.ARCHIVE_DELETED_FILES.inc()
             _log.info("deleted a file from the archive", file=file.row.served_name)
 
@@ -301,28 +291,28 @@ class ArchiveCleaner:
         """Start the waiting period for binlog files that were just removed from the archive's index. Their data is
         deleted only afterwards, when no node can begin reading them any more.
         """
-        files = self._catalogue.entries()
-        oldest = min(files[0].row.ordinal, self._log.state.files[0].ordinal) if files else 0
+        files = self.catalogue.entries()
+        oldest = min(files[0].row.ordinal, self.log.state.files[0].ordinal) if files else 0
         self._grace.update_for_oldest_file(oldest, trio.current_time())
 
     async def _delete_orphaned_objects(self) -> None:
-        await self._require_own()
-        await self._refresh()
+        await self.require_own()
+        await self.refresh()
         names = await self._files_being_read()
         if names is None:
             return
-        objects = await self._runner(self._list_stored_objects)
+        objects = await self.runner(self._list_stored_objects)
         self._start_deletion_grace_periods()
         swept_before = self._grace.over_before
         for key, row in self._find_deletable_orphaned_objects(objects):
-            if not self._leads():
+            if not self.leads():
                 return
             if row.served_name in names:
                 swept_before = min(swept_before, row.ordinal)
             # Before deleting a binlog file's data, check directly that its metadata object is gone. The cached index
             # may lack a file because of an incomplete listing or an unknown metadata format.
-            elif await self._runner(self._store.size, object_key_for_catalogue_entry(row)) is None:
-                await self._runner(self._store.delete, key)
+            elif await self.runner(self._store.size, object_key_for_catalogue_entry(row)) is None:
+                await self.runner(self._store.delete, key)
         self._swept_before, self._swept_at = swept_before, trio.current_time()
 
     def _list_stored_objects(self) -> dict[str, str]:
@@ -342,7 +332,7 @@ class ArchiveCleaner:
         name that this relay has never used are ignored.
         """
         for key, name in objects.items():
-            ordinal = self._log.state.names_used.ordinal(name)
+            ordinal = self.log.state.names_used.ordinal(name)
             if 0 < ordinal < self._grace.over_before:
                 yield key, FileRow(ordinal=ordinal, served_name=name)
 

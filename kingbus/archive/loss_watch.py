@@ -8,6 +8,7 @@ import math
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -39,6 +40,7 @@ COLD_OBJECT_BYTES_MIN: Final = 128 << 10
 _log = get_logger("archive")
 
 
+@dataclass(eq=False, kw_only=True)
 class LossWatch:
     """Finds what is wrong with the archive's contents, and keeps this node's `ArchiveRecord` in `file`.
 
@@ -46,33 +48,21 @@ class LossWatch:
     transactions that neither log nor archive can serve, and `limits` the limits of all members.
     """
 
-    def __init__(
-        self,
-        *,
-        log: ChannelBinlogReader,
-        archiver: Archiver,
-        store: Store,
-        runner: ThreadRunner,
-        leads: Callable[[], bool],
-        purged: Callable[[], GtidSet],
-        keep: RetentionLimits,
-        limits: Callable[[], Iterable[RetentionLimits]],
-        file: Path,
-        survey_seconds: float,
-        clock: Callable[[], float] = time.time,
-    ) -> None:
-        self._log = log
-        self._archiver = archiver
-        self._catalogue = archiver.catalogue
-        self._store = store
-        self._runner = runner
-        self._leads = leads
-        self._purged = purged
-        self._limits = limits
-        self._file = file
-        self._survey_seconds = survey_seconds
-        self._clock = clock
-        self._settings = f"{store.display_location} {keep.age_seconds_max} {keep.size}"
+    log: ChannelBinlogReader
+    archiver: Archiver
+    store: Store
+    runner: ThreadRunner
+    leads: Callable[[], bool]
+    purged: Callable[[], GtidSet]
+    keep: RetentionLimits
+    limits: Callable[[], Iterable[RetentionLimits]]
+    file: Path
+    survey_seconds: float
+    clock: Callable[[], float] = time.time
+
+    def __post_init__(self) -> None:
+        self._catalogue = self.archiver.catalogue
+        self._settings = f"{self.store.display_location} {self.keep.age_seconds_max} {self.keep.size}"
         self._record: ArchiveRecord | None = None
         self._read_at: float | None = None
         self._judged_backups: Mapping[str, RegisteredBackup] = {}
@@ -92,37 +82,37 @@ class LossWatch:
 
     async def step(self) -> None:
         """Judge the archive, if the catalogue has been read or the noted backups have changed since the last time."""
-        if not self._leads():
+        if not self.leads():
             self._has_led, self.incomplete = False, {}
-        if self._archiver.catalogue_read_error or not self._log.state.files:
+        if self.archiver.catalogue_read_error or not self.log.state.files:
             return
         if self._catalogue.read_at != self._read_at:
             self._read_at = self._catalogue.read_at
-            if self._leads() and not self._has_led:
+            if self.leads() and not self._has_led:
                 self._has_led = True
                 self.hurry()
             await self._survey_if_due()
-        elif self._judged_backups == self._log.state.backups:
+        elif self._judged_backups == self.log.state.backups:
             return
-        if not self._archiver.catalogue_read_error and self._log.state.files:
+        if not self.archiver.catalogue_read_error and self.log.state.files:
             await self._judge()
 
     async def _survey_if_due(self) -> None:
         is_repairable = max(self._catalogue.without_object, default=-1) >= self._first_held()
-        is_awaited = is_repairable or (self._leads() and bool(self.lost or self._read_error))
-        if trio.current_time() < self._surveyed_at + (QUICK_SURVEY_SECONDS if is_awaited else self._survey_seconds):
+        is_awaited = is_repairable or (self.leads() and bool(self.lost or self._read_error))
+        if trio.current_time() < self._surveyed_at + (QUICK_SURVEY_SECONDS if is_awaited else self.survey_seconds):
             return
         with suppress(ArchiveError):  # The readings of the catalogue report a store that fails.
             missing = await self._list_files_without_object()
             if missing - self._catalogue.without_object:
                 # Look again, since a listing may be incomplete, or the files may have expired after the last reading.
-                await self._archiver.reload_catalogue()
+                await self.archiver.reload_catalogue()
                 missing &= await self._list_files_without_object()
             if new := missing - self._catalogue.without_object:
                 _log.warning("archived files are missing from the store", files=len(new))
             self._catalogue.without_object = missing
             files = [file for file in self._catalogue.entries() if file.row.ordinal not in missing]
-            error = await self._runner(self._read_old_file, files) if files and self._leads() else ""
+            error = await self.runner(self._read_old_file, files) if files and self.leads() else ""
             self.unreadable, self._read_error = error if self._read_error else "", error
             self._surveyed_at = trio.current_time()
 
@@ -130,38 +120,38 @@ class LossWatch:
         files = self._catalogue.entries()
 
         def compare() -> set[int]:
-            objects = set(self._store.names(BINLOG_FILES_OBJECT_KEY_PREFIX))
+            objects = set(self.store.names(BINLOG_FILES_OBJECT_KEY_PREFIX))
             return {file.row.ordinal for file in files if file.key not in objects}
 
-        return await self._runner(compare) if files else set()
+        return await self.runner(compare) if files else set()
 
     def _read_old_file(self, files: list[ArchivedFile]) -> str:
         """Return why the store refuses the file that a lifecycle rule would move first, or "" if it does not."""
         file = next((each for each in files if stored_bytes(each) >= COLD_OBJECT_BYTES_MIN), files[0])
         try:
-            self._store.get(file.key, 0, 1)
+            self.store.get(file.key, 0, 1)
         except ArchiveEncryptionKeyError, DamagedObjectError:
             return ""  # These have problems of their own.
         except ArchiveStorageError as error:
-            return "" if self._store.size(file.key) is None else str(error)
+            return "" if self.store.size(file.key) is None else str(error)
         return ""
 
     def _first_held(self) -> int:
-        oldest = self._log.state.files[0]
+        oldest = self.log.state.files[0]
         return oldest.ordinal + bool(oldest.cut_position)
 
     async def _judge(self) -> None:
-        state, now = self._log.state, self._clock()
+        state, now = self.log.state, self.clock()
         backups = self._judged_backups = dict(state.backups)
-        list_needed = build_needed_gtids_lister(state, self._purged()) if backups else lambda _: GtidSet()
+        list_needed = build_needed_gtids_lister(state, self.purged()) if backups else lambda _: GtidSet()
         without_object = frozenset(self._catalogue.without_object)
-        is_fetching = bool(self._archiver.files_to_fetch())
+        is_fetching = bool(self.archiver.files_to_fetch())
         update = partial(
             update_record,
             files=[file for file in self._catalogue.files() if file.row.closed],
             without_object=without_object,
             first_held=self._first_held(),
-            limits=list(self._limits()),
+            limits=list(self.limits()),
             now=now,
         )
 
@@ -175,7 +165,7 @@ class LossWatch:
             self._save_record(record)
             return record.lost if is_reported else frozenset(), incomplete
 
-        self.lost, incomplete = await self._runner(judge)
+        self.lost, incomplete = await self.runner(judge)
         # Nobody should forget a backup whose files are on their way.
         self.incomplete = incomplete if self._has_led and not is_fetching else {}
 
@@ -183,7 +173,7 @@ class LossWatch:
         if self._record is None:
             data = b""
             with suppress(OSError):
-                data = self._file.read_bytes()
+                data = self.file.read_bytes()
             self._record = ArchiveRecord.decode(data, self._settings)
         return self._record
 
@@ -191,4 +181,4 @@ class LossWatch:
         if record != self._record:
             self._record = record
             with suppress(OSError):  # A full disk has its own problem, and the record serves until a restart.
-                replace_file_atomically(self._file, record.encode(), mode=0o640)
+                replace_file_atomically(self.file, record.encode(), mode=0o640)

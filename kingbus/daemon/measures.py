@@ -6,6 +6,7 @@ This module only collects the values, and must not decide whether they are a pro
 import os
 from collections import deque
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -33,29 +34,21 @@ outlier would distort the result.
 WRITE_LATENCY_QUANTILE: Final = 0.99
 
 
+@dataclass(eq=False, kw_only=True)
 class MachineResourceSampler:
     """Periodically measures free disk space, Raft log write latency and the number of open files, for `kingbus doctor`.
     `directory` is the node's data directory.
     """
 
-    def __init__(
-        self,
-        *,
-        directory: Path,
-        reserve_bytes: int,
-        replicas_seconds: float,
-        disk: NodeDiskUsageTracker,
-        purger: BinlogPurger,
-        relays: RelayStateMachine,
-        runner: BlockingCallRunner,
-    ) -> None:
-        self._directory = directory
-        self._reserve_bytes = reserve_bytes
-        self._disk = disk
-        self._purger = purger
-        self._replicas_seconds = replicas_seconds
-        self._relays = relays
-        self._runner = runner
+    directory: Path
+    reserve_bytes: int
+    replicas_seconds: float
+    disk: NodeDiskUsageTracker
+    purger: BinlogPurger
+    relays: RelayStateMachine
+    runner: BlockingCallRunner
+
+    def __post_init__(self) -> None:
         self._writes: deque[Mapping[float, int]] = deque(maxlen=LATENCY_SAMPLES_MAX)
         self._open_files: int | None = None
         self._free_bytes: int | None = None
@@ -66,24 +59,24 @@ class MachineResourceSampler:
             if (cpu := own_delay.meter().supply()) and cpu.was_starved:
                 self._writes.clear()  # The time of a write includes its thread's wait for a core.
             self._writes.append(metrics.histogram_bucket_counts(metrics.STORAGE_FSYNC_SECONDS))
-            self._open_files, self._free_bytes = await self._runner(_measure_open_files_and_free_bytes, self._directory)
+            self._open_files, self._free_bytes = await self.runner(_measure_open_files_and_free_bytes, self.directory)
             await trio.sleep(RESOURCE_SAMPLE_INTERVAL_SECONDS)
 
     def latest_measurements(self) -> MeasuresData:
         """Return this node's latest resource measurements for `kingbus doctor`, such as open files, free disk space and
         write latency.
         """
-        reach = self._purger.estimate_retention_seconds()
+        reach = self.purger.estimate_retention_seconds()
         return MeasuresData(
             open_files=self._open_files,
             open_files_max=limit(),
             write_seconds=compute_p99_write_seconds(self._writes),
-            reserve_bytes=self._reserve_bytes,
-            held_bytes=self._disk.used_and_reserved_bytes(),
+            reserve_bytes=self.reserve_bytes,
+            held_bytes=self.disk.used_and_reserved_bytes(),
             free_bytes=self._free_bytes,
             reserve_seconds=None if reach is None else round(reach),
-            replicas_for_seconds=round(self._replicas_seconds),
-            applied_until=time_text(self._relays.state.last_event_time),
+            replicas_for_seconds=round(self.replicas_seconds),
+            applied_until=time_text(self.relays.state.last_event_time),
         )
 
 

@@ -7,6 +7,7 @@ attached. This module must not depend on purge decisions.
 
 import json
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 import trio
@@ -64,6 +65,7 @@ class ReplicaStillAttachedError(KingbusError):
     """
 
 
+@dataclass(eq=False, kw_only=True)
 class ReplicaTracker:
     """Tracks the oldest binlog file that each replica needs, by exchanging replica positions with all other relay
     nodes.
@@ -72,26 +74,16 @@ class ReplicaTracker:
     fields for each request. `BinlogPurger` describes the other arguments.
     """
 
-    def __init__(
-        self,
-        *,
-        transport: MemberRpcClient,
-        others: Callable[[], Sequence[int]],
-        channels: Callable[[], Iterable[PurgeableChannel]],
-        hosts: Callable[[], Iterable[tuple[str, str]]],
-        departures: Callable[[], Iterable[tuple[int, ReplicaDisconnect]]],
-        unseen_seconds: float,
-        answered: Callable[[int, Mapping[str, Any]], None],
-        announce: Callable[[], Mapping[str, Any]] = dict,
-    ) -> None:
-        self._transport = transport
-        self._others = others
-        self._channels = channels
-        self._hosts = hosts
-        self._departures = departures
-        self._unseen_seconds = unseen_seconds
-        self._answered = answered
-        self._announce = announce
+    transport: MemberRpcClient
+    others: Callable[[], Sequence[int]]
+    channels: Callable[[], Iterable[PurgeableChannel]]
+    hosts: Callable[[], Iterable[tuple[str, str]]]
+    departures: Callable[[], Iterable[tuple[int, ReplicaDisconnect]]]
+    unseen_seconds: float
+    answered: Callable[[int, Mapping[str, Any]], None]
+    announce: Callable[[], Mapping[str, Any]] = dict
+
+    def __post_init__(self) -> None:
         self._needs = ReplicaPositionTable(trio.current_time)
         # This flag says whether the other nodes have yet to be told of a disconnect, or of a connector's name.
         self._has_news = False
@@ -125,7 +117,7 @@ class ReplicaTracker:
     def _check_new_connectors(self) -> None:
         """Name the connectors that have just attached, and soon after have the other nodes asked about those names."""
         now = trio.current_time()
-        attached = [each for channel in self._channels() for each in channel.connectors()]
+        attached = [each for channel in self.channels() for each in channel.connectors()]
         due = [each for each in attached if each.connector.take_due_check(now)]
         if due or any(each.connector.named_at is None for each in attached):
             self.record_connected_replica_positions()
@@ -146,11 +138,11 @@ class ReplicaTracker:
         source or have not been seen for too long.
         """
         self.record_connected_replica_positions()
-        for each in self._channels():
+        for each in self.channels():
             each.end_dumps_in_purged_files()
         self._forget_promoted_replicas()
         self._needs.drop_stale_replicas(
-            unseen_seconds=self._unseen_seconds, channels={each.number for each in self._channels()}
+            unseen_seconds=self.unseen_seconds, channels={each.number for each in self.channels()}
         )
 
     def _forget_promoted_replicas(self) -> None:
@@ -159,7 +151,7 @@ class ReplicaTracker:
         """
         sources = {
             (source.source_uuid, each.number): each.state.files[-1].first_index
-            for each in self._channels()
+            for each in self.channels()
             if (source := each.state.source) is not None and each.state.files
         }
         for need in self._needs.list_unforgotten_replicas():
@@ -175,11 +167,11 @@ class ReplicaTracker:
         """Send every other relay node this node's list of replicas and the binlog files that they need, and merge the
         lists in the replies. Wait at most `seconds_max`.
         """
-        others = self._others()
+        others = self.others()
         if not others:
             return
         body = json.dumps(
-            {"replicas": encode_retention_needs(self._needs.list_all_replicas()), **self._announce()}
+            {"replicas": encode_retention_needs(self._needs.list_all_replicas()), **self.announce()}
         ).encode()
         with trio.move_on_after(seconds_max):
             async with trio.open_nursery() as nursery:
@@ -188,13 +180,13 @@ class ReplicaTracker:
 
     async def _exchange_with_member(self, member_id: int, body: bytes) -> None:
         try:
-            reply = await self._transport.call(
+            reply = await self.transport.call(
                 member_id, RETENTION_RPC_METHOD, body, timeout=RPC_TIMEOUT_SECONDS_MAX, repeatable=True
             )
             if reply.status != 200:
                 return
             answer = json.loads(reply.body)
-            self._answered(member_id, answer)
+            self.answered(member_id, answer)
             self._merge_reported_retention_needs(answer["replicas"])
         except (KingbusError, ValueError, KeyError, TypeError) as error:
             _log.debug(
@@ -214,10 +206,10 @@ class ReplicaTracker:
         self._needs.merge_reported_positions(table)
 
     def _merge_reported_retention_needs(self, needs: Any) -> None:
-        numbers = {each.number for each in self._channels()}
+        numbers = {each.number for each in self.channels()}
         reported = [need for need in decode_retention_needs(needs) if need.channel in numbers]
         self._needs.merge_reported_positions(reported)
-        for channel in self._channels():
+        for channel in self.channels():
             self._give_back_names(channel, reported)
 
     def _give_back_names(self, channel: PurgeableChannel, reported: Sequence[OldestBinlogNeededByReplica]) -> None:
@@ -252,8 +244,8 @@ class ReplicaTracker:
         from purging.
         """
         self._record_disconnects()
-        hosts = dict(self._hosts())
-        for each in self._channels():
+        hosts = dict(self.hosts())
+        for each in self.channels():
             connectors = self._record_connector_positions(each)
             for replica, file in each.attached():
                 row = each.state.find_file_by_name(file)
@@ -276,8 +268,8 @@ class ReplicaTracker:
 
     def _record_disconnects(self) -> None:
         in_use: dict[int, set[str]] = {}
-        for number, departure in self._departures():
-            channel = find_channel_by_number(self._channels(), number)
+        for number, departure in self.departures():
+            channel = find_channel_by_number(self.channels(), number)
             if number not in in_use:
                 in_use[number] = _list_names_in_use(channel)
             self._record_disconnect(channel, departure, in_use[number])
@@ -339,7 +331,7 @@ class ReplicaTracker:
                 if need.is_connector
                 else "On the replica: STOP REPLICA; RESET REPLICA ALL",
             )
-        files = find_channel_by_number(self._channels(), channel).state.files
+        files = find_channel_by_number(self.channels(), channel).state.files
         self._needs.forget_replica(need.replica, files[-1].first_index if files else 0, channel)
         await self.exchange_with_all_members()
         if self.save is not None:

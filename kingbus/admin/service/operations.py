@@ -257,11 +257,11 @@ class AdminOperationRegistry:
             node=node,
             relays=relays,
             channel=channel,
-            health=health,
+            node_health=health,
             sources=self.sources,
             backlogs=self.backlogs,
             recoveries=self.recoveries,
-            reload=services.reload_password_files,
+            reload_passwords=services.reload_password_files,
         )
         self.member_storage = MemberStorageOperations(
             node=node,

@@ -3,6 +3,7 @@ load balancers.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from typing import Annotated, Final
 
 import trio
@@ -31,56 +32,43 @@ _LagLimitParameter = Annotated[
 ]
 
 
+@dataclass(eq=False, kw_only=True)
 class NodeOperations:
-    """The routes for this node's status, health checks and reload. `reload` rereads the password files."""
+    """The routes for this node's status, health checks and reload. `reload_passwords` rereads the password files."""
 
     TAG = "node"
 
-    def __init__(
-        self,
-        *,
-        name: str,
-        version: str,
-        node: RaftDriver,
-        relays: RelayStateMachine,
-        channel: Callable[[str], Channel],
-        health: NodeHealthCallbacks,
-        sources: SourceStatus,
-        backlogs: BacklogMeter,
-        recoveries: RecoveryOperations,
-        reload: Callable[[], Awaitable[Sequence[str]]] | None,
-    ) -> None:
-        self._name = name
-        self._version = version
-        self._node = node
-        self._relays = relays
-        self._channel = channel
-        self._health = health
-        self._sources = sources
-        self._backlogs = backlogs
-        self._recoveries = recoveries
-        self._reload = reload
+    name: str
+    version: str
+    node: RaftDriver
+    relays: RelayStateMachine
+    channel: Callable[[str], Channel]
+    node_health: NodeHealthCallbacks
+    sources: SourceStatus
+    backlogs: BacklogMeter
+    recoveries: RecoveryOperations
+    reload_passwords: Callable[[], Awaitable[Sequence[str]]] | None
 
     @Route("GET", "/status", role=AdminApiRole.READ, summary="This node's own view", has_large_reply=True)
     async def status(self) -> replies.NodeStatusData:
         # Format the GTID sets in advance and yield to the event loop after each, because a set of 100,000 intervals
         # takes 25 ms. Each set caches its text.
-        for gtids in (self._relays.state.executed, self._relays.state.purged):
+        for gtids in (self.relays.state.executed, self.relays.state.purged):
             str(gtids)
             await trio.lowlevel.checkpoint()
         return views.describe_node_status(
-            self._name,
-            self._node.status(),
-            self._relays.state,
-            cluster_id=self._node.cluster.cluster_id,
-            version=self._version,
-            raised=list(self._health.problems()),
-            at_rest=self._health.get_storage_encoding(),
-            copying=self._health.get_data_copy_progress(),
-            state_hash=self._relays.digest(),
-            recoveries=self._recoveries.all(),
-            peer_tls=views.peer_tls(self._node.cluster, self._relays.state),
-            certificates=self._health.get_certificate_states(),
+            self.name,
+            self.node.status(),
+            self.relays.state,
+            cluster_id=self.node.cluster.cluster_id,
+            version=self.version,
+            raised=list(self.node_health.problems()),
+            at_rest=self.node_health.get_storage_encoding(),
+            copying=self.node_health.get_data_copy_progress(),
+            state_hash=self.relays.digest(),
+            recoveries=self.recoveries.all(),
+            peer_tls=views.peer_tls(self.node.cluster, self.relays.state),
+            certificates=self.node_health.get_certificate_states(),
         )
 
     @Route(
@@ -93,7 +81,7 @@ class NodeOperations:
     )
     async def reload(self) -> list[str]:
         """Reread the password files. Raises ConfigError if a file cannot be used."""
-        return list(await self._reload()) if self._reload is not None else []
+        return list(await self.reload_passwords()) if self.reload_passwords is not None else []
 
     @Route(
         "GET",
@@ -135,23 +123,23 @@ class NodeOperations:
 
     def _why_not_ready(self, channel: str = "") -> KingbusError | None:
         """Return the reason why replicas should use another node, or None if this node is ready."""
-        of = self._channel(channel)
-        status = self._node.status()
-        if copying := self._health.get_data_copy_progress():
+        of = self.channel(channel)
+        status = self.node.status()
+        if copying := self.node_health.get_data_copy_progress():
             return UnavailableError(f"this node is {describe_copy_progress(**copying.model_dump())}", code=CATCHING_UP)
         if not status.leader_id:
             return no_leader()
-        if self._node.cluster.get(status.member_id) is None:
+        if self.node.cluster.get(status.member_id) is None:
             return UnavailableError("this node does not know the cluster's members yet", code=CATCHING_UP)
         if status.is_installing:
             return UnavailableError("this node is installing a snapshot from the leader", code=CATCHING_UP)
-        if self._health.get_log_damage():
+        if self.node_health.get_log_damage():
             return UnavailableError("this node's log is damaged", hint="kingbus status")
-        if reason := self._health.get_disk_write_error():
+        if reason := self.node_health.get_disk_write_error():
             return UnavailableError(
                 f"{reason}; this node stores no new transactions, but still serves replicas the binary log that it has"
             )
-        if not self._node.lag.now().has_caught_up:
+        if not self.node.lag.now().has_caught_up:
             return UnavailableError(
                 "this node has not caught up with the leader", hint="kingbus cluster upgrade-check", code=CATCHING_UP
             )
@@ -167,7 +155,7 @@ class NodeOperations:
     async def _build_health_reply(
         self, lag_seconds_max: float | None, *, needs_leader: bool, channel: str = ""
     ) -> replies.HealthData:
-        status = self._node.status()
+        status = self.node.status()
         if needs_leader and (reason := self._why_not_ready(channel)) is not None:
             raise reason
         lag = None
@@ -185,17 +173,17 @@ class NodeOperations:
         """
         try:
             with trio.fail_after(_LAG_QUERY_SECONDS_MAX):
-                receiver = await self._sources.receiver(channel, wait=False)
+                receiver = await self.sources.receiver(channel, wait=False)
         except KingbusError, trio.TooSlowError:
             return None
         behind = receiver["seconds_behind_source"]
         if behind is None:
             return None
-        own = self._node.lag.now()
+        own = self.node.lag.now()
         if own.has_caught_up:
             return float(behind) + round(own.seconds, 1)
-        applied = self._node.status().applied
-        backlog = (await self._backlogs.measure_backlogs_after([applied]) or {}).get(applied)
+        applied = self.node.status().applied
+        backlog = (await self.backlogs.measure_backlogs_after([applied]) or {}).get(applied)
         return None if backlog is None else float(behind) + round(backlog.seconds, 1)
 
 

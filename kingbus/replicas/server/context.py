@@ -39,13 +39,11 @@ class ServerContext(Protocol):
     channel: int
     properties: ServerProperties
     dumper: BinlogDumpRunner
-    clock: Callable[[], float]
     connections: ConnectionRegistry
     semi_sync: metrics.SemiSyncMetrics
     finished_recovery_users: set[str]
     has_identity: Callable[[], Awaitable[bool]] | None
     knows_accounts: Callable[[], Awaitable[bool]] | None
-    tell_members: Callable[[], Awaitable[None]]
     source_access: SourceProxyConnector | None
 
     # The following attributes are needed to authenticate MySQL clients.
@@ -60,6 +58,10 @@ class ServerContext(Protocol):
     fingerprint: bytes
     require_tls: bool
 
+    @property
+    def clock(self) -> Callable[[], float]: ...
+    @property
+    def tell_members(self) -> Callable[[], Awaitable[None]]: ...
     @property
     def login_tls_context(self) -> ssl.SSLContext | None: ...
 
