@@ -55,8 +55,8 @@ def main() -> None:
         import trio  # noqa: F401 - before httpcore, or the webhook would have none
     else:
         gc.set_threshold(_CLI_GARBAGE_COLLECTION_THRESHOLD)
+    from kingbus.base.net.tls_failures import isolate_tls_failures
     from kingbus.cli.main import main as command
-    from kingbus.net.tls_failures import isolate_tls_failures
 
     isolate_tls_failures()
     command()

@@ -1,10 +1,9 @@
 #!/usr/bin/env python3
 """Check what no linter can: imports go only downwards, form no circle, and the cores stay pure.
 
-`LAYERS` is the main table. A module may import its own package and anything in a lower layer; packages of the same
-layer do not see each other. Inside a folder, modules and subfolders may import each other in any order that has no
-circle. Imports in functions and for type checking count too. `RETIRED` lists the synonyms that may not replace the
-words of the glossary.
+`LAYERS` is the main table. A module may import its own package and those of the lower layers, so the core imports no
+feature. Inside a folder, modules and subfolders may import each other in any order that has no circle. Imports in
+functions and for type checking count too. `RETIRED` lists the synonyms that may not replace the words of the glossary.
 """
 
 import ast
@@ -17,69 +16,39 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 
-BASE = (
-    "api_types background backoff beat broadcast crc delay durable_files errors existence gtid_texts inputs log"
-    " metrics pb problems syscalls tasks texts threads version zstd"
+CORE = ("base", "raft mysql", "transport", "cluster", "relay", "admin", "daemon", "cli")
+FEATURES = ("archive", "recover", "failover", "setup")
+LAYERS = (*CORE, *FEATURES, "__main__")
+"""Lowest first. Packages of one layer do not see each other."""
+PURE = (
+    "raft",
+    "base.membership",
+    *(f"mysql.{name}" for name in ("protocol", "binlog", "statements")),
+    *(f"mysql.servers.{name}" for name in ("dialect", "facts", "json_form", "privileges", "replica_status")),
+    "mysql.servers.semi_sync",
+    *(f"relay.{name}" for name in ("state", "filtering", "source.choice.fitness", "source.choice.reasons")),
+    "admin.health",
+    "failover.guard.rule",
 )
-"""What every layer uses. These may import each other."""
-LAYERS = (  # lowest first
-    BASE,
-    "raft mysql membership",
-    "binlog",
-    "net security statements",
-    "rows",
-    "state storage filtering",
-    "config health",
-    "transport",
-    "node",
-    "relay",
-    "accounts retention",
-    "sql",
-    "servers",
-    "source replicas",
-    "archive",
-    "search",
-    "recovery",
-    "admin",
-    "procedures",
-    "daemon",
-    "offline",
-    "cli",
-    "__main__",
-)
-PURE = frozenset({"raft", "mysql", "binlog", "membership", "state", "statements", "filtering", "health"})
-TAKES_A_GENERATOR = "kingbus/raft/config.py"
+"""These decide, and know no sockets, files or clocks."""
+TAKES_A_GENERATOR = "raft.config"
 """The one pure module that imports `random`, for the type of a generator that it is given."""
-_VALUES = "servers.dialect servers.facts servers.json_form servers.privileges servers.replica_status servers.semi_sync"
-_STEPS = "admin.api procedures servers source.choice.codes source.choice.fitness"
-ROOMS = {
-    "servers.facts": _VALUES,
-    "servers.read_facts": "servers",
-    "source.choice.fitness": f"{_VALUES} source.choice.codes source.choice.decision",
-    "source.choice.reasons": "source.choice.fitness",
-    **{f"procedures.{name}": _STEPS for name in ("adoption", "placement", "promotion", "rejoin", "seed", "shared")},
-    "procedures.channel": "procedures.channel servers",
-    "procedures.guard": f"{_STEPS} source.choice.likeness source.choice.reasons",
-    "cli.instance": "admin.api cli procedures",
-}
-"""What these may import from the layer of `servers` and those above it."""
-PURE_ROOMS = (*_VALUES.split(), "source.choice.fitness", "source.choice.reasons", "procedures.guard.rule")
+IN_A_NODE = (
+    *(f"archive.{name}" for name in ("errors", "store", "files", "stores")),
+    "recover.plan",
+    "recover.search",
+    *(f"{name}.node" for name in FEATURES),
+)
+"""What the features run in a node. It imports no procedure or command, as a node never holds an operator's login."""
 APART = {
-    "procedures.adoption": ("procedures.placement", "procedures.seeded_replica", "procedures.setup"),
-    "procedures.promotion": ("procedures.guard",),
-    "procedures.rejoin": (
-        "procedures.placement",
-        "procedures.guard",
-        "procedures.adoption",
-        "procedures.readiness",
-        "procedures.seeded_replica",
-        "procedures.setup",
+    "failover.adoption": ("failover.placement", "failover.seeded_replica"),
+    "failover.promotion": ("failover.guard",),
+    "failover.rejoin": tuple(
+        f"failover.{name}" for name in ["placement", "guard", "adoption", "readiness", "seeded_replica"]
     ),
-    "procedures.seed": ("procedures.guard", "procedures.seeded_replica", "procedures.setup"),
+    "failover.seed": ("failover.guard", "failover.seeded_replica"),
 }
-"""The other procedures that may import each of these."""
-NODE_PACKAGES = frozenset({"daemon", "offline"})
-"""These may not import `procedures`, because a node never holds an operator's login."""
+"""The other procedures of their feature that may import each of these."""
 IMPURE_MODULES = frozenset(
     {
         "trio",
@@ -102,20 +71,20 @@ IMPURE_MODULES = frozenset(
     }
 )
 SOLE_IMPORTERS = {
-    "boto3": ("kingbus/archive/s3_connection.py", "kingbus/servers/rds_signer.py"),
-    "azure": ("kingbus/archive/azure.py", "kingbus/archive/azure_connection.py"),
-    "isal": ("kingbus/crc.py", "kingbus/mysql/compression.py"),
-    "rocksdict": ("kingbus/storage/database.py",),
+    "boto3": ("kingbus/archive/stores/s3_connection.py", "kingbus/mysql/servers/rds_signer.py"),
+    "azure": ("kingbus/archive/stores/azure.py", "kingbus/archive/stores/azure_connection.py"),
+    "isal": ("kingbus/base/crc.py", "kingbus/mysql/protocol/compression.py"),
+    "rocksdict": ("kingbus/cluster/storage/database.py",),
     "pymysql": (
-        "kingbus/servers/client.py",
+        "kingbus/mysql/servers/client.py",
         "kingbus/cli/server/probe.py",
-        "kingbus/servers/connection.py",
-        "kingbus/servers/wire/driver.py",
-        "kingbus/servers/wire/driver_errors.py",
-        "kingbus/servers/questions.py",
+        "kingbus/mysql/servers/connection.py",
+        "kingbus/mysql/servers/wire/driver.py",
+        "kingbus/mysql/servers/wire/driver_errors.py",
+        "kingbus/mysql/servers/questions.py",
     ),
 }
-ALONE = frozenset({"raft", "errors", "texts"})
+ALONE = ("raft", "base.errors", "base.texts")
 """Of use without the rest: nothing but the standard library and one another."""
 STATEMENTS_MAX = 800
 """The limit for one module. Statements are counted so that no explanation is cut to meet it."""
@@ -168,23 +137,17 @@ def is_in(module: str, *places: str) -> bool:
     return any(f"{module}.".startswith(f"{place}.") for place in places)
 
 
-def leaves_room(module: str, imported: str) -> bool:
-    """Whether an import breaks `ROOMS`, `PURE_ROOMS` or `APART`."""
-    top, _, name = imported.partition(".")
-    if top != "kingbus":
-        return top in IMPURE_MODULES and module in PURE_ROOMS
-    if not is_in(name, *" ".join(LAYERS[layer_of("servers") :]).split()):
-        return False
-    others = [each for each, users in APART.items() if not is_in(module, each, *users)]
-    if is_in(module, "procedures") and is_in(name, *others):
-        return True
-    return any(is_in(module, room) and not is_in(name, *may.split()) for room, may in ROOMS.items())
+def is_kept_apart(module: str, imported: str) -> bool:
+    """Whether an import breaks `APART`."""
+    is_procedure = is_in(module, "failover") and not is_in(module, "failover.commands")
+    return is_procedure and any(is_in(imported, each) and not is_in(module, each, *APART[each]) for each in APART)
 
 
 def complaints(path: Path, imported: Iterable[tuple[int, str]]) -> Iterator[str]:
     relative = path.relative_to(ROOT)
-    package = relative.parts[1].removesuffix(".py")
-    if package == "__init__":
+    module = ".".join(relative.with_suffix("").parts[1:])
+    package = module.partition(".")[0]
+    if package in {"__init__", "version"}:
         return
     try:
         own_layer = layer_of(package)
@@ -193,28 +156,28 @@ def complaints(path: Path, imported: Iterable[tuple[int, str]]) -> Iterator[str]
         return
     for line, name in imported:
         top, _, rest = name.partition(".")
-        if leaves_room(".".join(relative.with_suffix("").parts[1:]), name):
-            yield f"{relative}:{line}: its room in scripts/tidy.py does not allow {name}"
-        is_only_a_type = (str(relative), top) == (TAKES_A_GENERATOR, "random")
-        if package in PURE and top in IMPURE_MODULES and not is_only_a_type:
-            yield f"{relative}:{line}: {package}/ is pure and may not import {name}"
-        if package in ALONE and top not in sys.stdlib_module_names | {"kingbus"}:
-            yield f"{relative}:{line}: {package}/ takes only the standard library, not {name}"
+        if is_in(module, *PURE) and top in IMPURE_MODULES and (module, top) != (TAKES_A_GENERATOR, "random"):
+            yield f"{relative}:{line}: {module} is pure and may not import {name}"
+        if is_in(module, *ALONE) and top not in sys.stdlib_module_names | {"kingbus"}:
+            yield f"{relative}:{line}: {module} takes only the standard library, not {name}"
         sole = SOLE_IMPORTERS.get(top)
         if sole is not None and str(relative) not in sole:
             yield f"{relative}:{line}: only {' and '.join(sole)} may import {top}"
-        other = rest.split(".")[0]
-        if top != "kingbus" or not other or other in {package, "__version__"}:
+        other = rest.partition(".")[0]
+        if top != "kingbus" or other in {"", "version"}:
             continue
-        if package in ALONE and other not in {"errors", *ALONE}:
-            yield f"{relative}:{line}: {package}/ stands alone and may not import {name}"
-        if package in NODE_PACKAGES and other == "procedures":
-            yield f"{relative}:{line}: a node runs no procedures, and may not import {name}"
-        other_layer = layer_of(other)
-        if other_layer > own_layer:
+        if is_in(module, *ALONE) and not is_in(rest, *ALONE):
+            yield f"{relative}:{line}: {module} stands alone and may not import {name}"
+        elif package not in FEATURES and other in FEATURES:
+            yield f"{relative}:{line}: the core imports no feature, so not {name}; let the feature register"
+        elif layer_of(other) > own_layer:
             yield f"{relative}:{line}: {package} may not import {name}, which is above it"
-        elif other_layer == own_layer and LAYERS[own_layer] != BASE:
+        elif layer_of(other) == own_layer and other != package:
             yield f"{relative}:{line}: {package} may not import its sibling {name}"
+        elif is_in(module, *IN_A_NODE) and other in {"cli", *FEATURES} and not is_in(rest, *IN_A_NODE):
+            yield f"{relative}:{line}: a node runs no procedure or command, and may not import {name}"
+        elif is_kept_apart(module, rest):
+            yield f"{relative}:{line}: `APART` in scripts/tidy.py does not allow {name}"
 
 
 def circles(edges: Iterable[tuple[str, str]]) -> Iterator[str]:
@@ -275,7 +238,7 @@ def overgrown(statements: dict[Path, int]) -> Iterator[str]:
     for path, count in statements.items():
         if count > STATEMENTS_MAX:
             yield f"{path.relative_to(ROOT)}: more than {STATEMENTS_MAX} statements"
-    paths = {path for each in EVALUATOR.split() for path in (ROOT / "kingbus/sql").glob(each)}
+    paths = {path for each in EVALUATOR.split() for path in (ROOT / "kingbus/relay/sql").glob(each)}
     count = sum(statements[path] for path in paths)
     if not 0 < count <= EVALUATOR_STATEMENTS_MAX:
         yield f"the SELECT evaluator has {count} statements, more than {EVALUATOR_STATEMENTS_MAX}"
@@ -315,7 +278,7 @@ def check() -> list[str]:
                 for line in boolean_products(tree)
             ]
             found += [
-                f"{path.relative_to(ROOT)}:{line}: use kingbus.existence, which does not take an error for absence"
+                f"{path.relative_to(ROOT)}:{line}: use kingbus.base.existence, which does not take an error for absence"
                 for line in silent_path_checks(tree)
             ]
             module = ".".join(path.relative_to(ROOT).with_suffix("").parts)

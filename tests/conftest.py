@@ -11,7 +11,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 import kingbus
-from kingbus.net.tls_failures import isolate_tls_failures
+from kingbus.base.net.tls_failures import isolate_tls_failures
 from tests.support import scheduling, skips
 from tests.support.installations import REPOSITORY
 from tests.support.processes import fork_kingbus

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from kingbus.errors import KingbusError
+from kingbus.base.errors import KingbusError
 
 CERTIFICATE_HINT: Final = (
     "archive.ca must name the authority that signed the store's certificate, and "

@@ -4,11 +4,11 @@ from typing import Annotated
 
 import typer
 
+from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.output import show_json, show_table
-from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT
 
 _AUDIT_TABLE_COLUMNS = {
     "time": "TIME",

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from kingbus.api_types import ChannelData
+from kingbus.base.api_types import ChannelData
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.output import print_stdout, report_change, show_table

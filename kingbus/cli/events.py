@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kingbus.api_types import JournalData
+from kingbus.base.api_types import JournalData
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption

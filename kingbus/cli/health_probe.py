@@ -14,8 +14,8 @@ from pathlib import Path
 
 import yaml
 
-from kingbus.inputs.addresses import DEFAULT_METRICS_PORT, Address
-from kingbus.inputs.text_files import TextFileError, read_small_file
+from kingbus.base.inputs.addresses import DEFAULT_METRICS_PORT, Address
+from kingbus.base.inputs.text_files import TextFileError, read_small_file
 
 _REPLY_SECONDS_MAX = 4.0
 _CONFIG_FILE_BYTES_MAX = 1 << 20

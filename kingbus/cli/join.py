@@ -31,9 +31,10 @@ def join(
     the admin token is needed. The node's peer-url may be a wildcard, such as http://0.0.0.0:9590: the cluster then uses
     the address that the request came from. Repeating a finished join just starts the node.
     """
-    from kingbus import daemon
     from kingbus.admin.api.token_text import MalformedTokenError, TokenText
+    from kingbus.daemon.process import main
     from kingbus.daemon.startup.join import JoinArguments
+    from kingbus.daemon.startup.options import options_of
 
     try:
         shown = TokenText.parse(token) if token is not None else None
@@ -49,5 +50,5 @@ def join(
         via, credentials, hint=hint, key_files=keys, data_dir=found.data_dir, is_public=shown is not None
     )
     logins.add_member_url_to_login(via, str(found.admin_url))
-    options = daemon.options_of(found, joining=JoinArguments(admin_client=api, stays_learner=learner, join_token=shown))
-    raise typer.Exit(daemon.main(options))
+    options = options_of(found, joining=JoinArguments(admin_client=api, stays_learner=learner, join_token=shown))
+    raise typer.Exit(main(options))

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from kingbus.base.errors import KingbusError
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json
-from kingbus.errors import KingbusError
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kingbus.api_types import AuthorityData
+from kingbus.base.api_types import AuthorityData
+from kingbus.base.existence import path_exists
 from kingbus.cli.common import logins
 from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.connection import is_http_url
@@ -23,12 +24,11 @@ from kingbus.cli.common.outcomes import ask, is_on_terminal
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.cli.common.trust import build_admin_tls_settings
 from kingbus.cli.config.file import cluster_key_file_path, load_config_or_print_problems
-from kingbus.existence import path_exists
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
     from kingbus.admin.api.client_tls import ClientTls
-    from kingbus.config import Config
+    from kingbus.daemon.config import Config
 
 
 _CLUSTER_KEY_WAIT_SECONDS_MAX = 5.0
@@ -168,7 +168,7 @@ def _confirm_fingerprint(url: str, found: list[str], fingerprint: str) -> str:
 def _verify_and_build_login(url: str, tls: ClientTls | None, token: str) -> logins.StoredClusterLogin:
     """Try the credentials at the node, prompting for them on a terminal if necessary, and return the login to store."""
     from kingbus.admin.api.client import AdminApiError, AdminClient
-    from kingbus.security.secrets import Secret
+    from kingbus.base.security.secrets import Secret
 
     while True:
         with AdminClient(url, token=Secret(token) if token else None, tls=tls) as api:
@@ -213,8 +213,8 @@ def _parse_ec_certificates(text: str) -> Iterator[tuple[str, str]]:
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.serialization import Encoding
 
-    from kingbus.security.authority import public_key_fingerprint
-    from kingbus.security.certificate_files import X509_PARSE_ERRORS
+    from kingbus.base.security.authority import public_key_fingerprint
+    from kingbus.base.security.certificate_files import X509_PARSE_ERRORS
 
     try:
         found = x509.load_pem_x509_certificates(text.encode()) if text else []

@@ -15,51 +15,50 @@ from typing import Annotated, Any
 
 import typer
 
+from kingbus.base.errors import ERROR_MESSAGE_CHARACTERS_MAX, ConfigError, KingbusError
+from kingbus.base.gtid_texts import WHOLE_SET_CHARS_MAX, shorten_gtid_sets
+from kingbus.base.net import resolver
+from kingbus.base.net.lookups import SLOW_SECONDS
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.help_sections import add_help_sections
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.target_tls import add_target_tls_options
 from kingbus.cli.common.trust import add_https_options, reset_https_options
-from kingbus.errors import ERROR_MESSAGE_CHARACTERS_MAX, ConfigError, KingbusError
-from kingbus.gtid_texts import WHOLE_SET_CHARS_MAX, shorten_gtid_sets
-from kingbus.net import resolver
-from kingbus.net.lookups import SLOW_SECONDS
 
-_COMMAND_MODULES = (
-    "run",
-    "join",
-    "leave",
-    "status",
-    "doctor.command",
-    "login",
-    "logout",
-    "audit",
-    "events",
-    "setup.commands",
-    "ca.commands",
-    "config.commands",
-    "cluster.commands",
-    "member",
-    "token",
-    "key",
-    "channel",
-    "user",
-    "source.commands",
-    "instance",
-    "server.commands",
-    "replica",
-    "binlog.commands",
-    "archive.commands",
-    "recover.commands",
-    "backup",
-    "storage.commands",
-)
-"""The modules in `kingbus.cli` that implement the subcommands, in the order of the command reference in the docs.
+MODULE_BY_SUBCOMMAND = {
+    "run": "kingbus.cli.run",
+    "join": "kingbus.cli.join",
+    "leave": "kingbus.cli.leave",
+    "status": "kingbus.cli.status",
+    "doctor": "kingbus.cli.doctor.command",
+    "login": "kingbus.cli.login",
+    "logout": "kingbus.cli.logout",
+    "audit": "kingbus.cli.audit",
+    "events": "kingbus.cli.events",
+    "setup": "kingbus.setup.commands.commands",
+    "ca": "kingbus.cli.ca.commands",
+    "config": "kingbus.cli.config.commands",
+    "cluster": "kingbus.cli.cluster.commands",
+    "member": "kingbus.cli.member",
+    "token": "kingbus.cli.token",
+    "key": "kingbus.cli.key",
+    "channel": "kingbus.cli.channel",
+    "user": "kingbus.cli.user",
+    "source": "kingbus.cli.source.commands",
+    "instance": "kingbus.failover.commands.instance",
+    "server": "kingbus.cli.server.commands",
+    "replica": "kingbus.cli.replica",
+    "binlog": "kingbus.cli.binlog.commands",
+    "archive": "kingbus.archive.commands.commands",
+    "recover": "kingbus.recover.commands.commands",
+    "backup": "kingbus.archive.commands.backup",
+    "storage": "kingbus.cli.storage.commands",
+}
+"""The modules that implement the subcommands, in the order of the command reference in the docs.
 
 The module for `kingbus X` must define either a function `X` or a typer group `X_group`.
 """
-MODULE_BY_SUBCOMMAND = {module.partition(".")[0]: f"kingbus.cli.{module}" for module in _COMMAND_MODULES}
 _COMPLETION_ENV_VARIABLE = "_KINGBUS_COMPLETE"
 """The environment variable that a shell sets when it asks for tab completions."""
 

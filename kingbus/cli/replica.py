@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kingbus import texts
-from kingbus.api_types import ReplicaSourcesData, SourceNodeData, SyncerStatusData
+from kingbus.admin.health.table import is_managed
+from kingbus.base import texts
+from kingbus.base.api_types import ReplicaSourcesData, SourceNodeData, SyncerStatusData
+from kingbus.base.errors import KingbusError
+from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
+from kingbus.base.texts import format_source_rejoin_command
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, PrintTlsOption, TokenFileOption
 from kingbus.cli.common.output import print_stderr, print_stdout
-from kingbus.errors import KingbusError
-from kingbus.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
-from kingbus.health.table import is_managed
-from kingbus.mysql.versions import parse_server_version
-from kingbus.texts import format_source_rejoin_command
+from kingbus.mysql.protocol.versions import parse_server_version
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -65,10 +65,10 @@ def sql(
     A replica with MySQL 8.0.23 or later then switches between the nodes by itself when nodes fail or change. The
     statements contain the password in KINGBUS_SERVER_PASSWORD, or else a placeholder.
     """
-    from kingbus.binlog.mariadb_gtid import MYSQL
-    from kingbus.procedures.channel.attachment import rank_nodes_as_replica_source
-    from kingbus.procedures.shared.listener_tls import is_tls_offered
-    from kingbus.servers.dialect import ReplicationSqlDialect
+    from kingbus.admin.api.listener_tls import is_tls_offered
+    from kingbus.mysql.binlog.mariadb_gtid import MYSQL
+    from kingbus.mysql.servers.attachment import rank_nodes_as_replica_source
+    from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 
     seconds = math.ceil(parse_duration_option("--net-timeout", net_timeout)) if net_timeout else None
     with create_admin_client(admin, token_file) as api:
@@ -101,7 +101,7 @@ def _find_attach_warnings(source: SyncerStatusData) -> Iterator[str]:
     """Yield warnings for the cases in which the printed CHANGE REPLICATION SOURCE statements are not enough to attach a
     server safely.
     """
-    from kingbus.servers.semi_sync import BEFORE_MOVING_REPLICA_ADVICE
+    from kingbus.mysql.servers.semi_sync import BEFORE_MOVING_REPLICA_ADVICE
 
     # Warn about former sources that have not been made replicas yet. After a crash, such a server still has source-side
     # semi-sync on, so its replication applier would wait for acknowledgements that never come.
@@ -155,10 +155,10 @@ def _build_change_source_statements(
     tls: bool,
     net_timeout: int | None = None,
 ) -> list[str]:
-    from kingbus.binlog.mariadb_gtid import MARIADB, MYSQL
-    from kingbus.inputs.addresses import Address
-    from kingbus.procedures.channel.attachment import attach_replica_statements
-    from kingbus.servers.dialect import PASSWORD_PLACEHOLDER, ReplicationSqlDialect
+    from kingbus.base.inputs.addresses import Address
+    from kingbus.mysql.binlog.mariadb_gtid import MARIADB, MYSQL
+    from kingbus.mysql.servers.attachment import attach_replica_statements
+    from kingbus.mysql.servers.dialect import PASSWORD_PLACEHOLDER, ReplicationSqlDialect
 
     if sources.get("by_position"):
         raise UsageError(

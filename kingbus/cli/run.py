@@ -81,9 +81,9 @@ def run(
         if given:
             raise UsageError(f"{', '.join(given)}: only with --source, not with --config")
         found = load_config_or_print_problems(config)
-        from kingbus import daemon
+        from kingbus.daemon.startup.options import options_of
 
-        options = daemon.options_of(found, file=config.absolute())
+        options = options_of(found, file=config.absolute())
     else:
         assert source is not None
         settings = {
@@ -94,8 +94,9 @@ def run(
         options = build_standalone_node_options(
             source, data_dir, listen, source_password_file, server_user, settings, mode=mode
         )
-        from kingbus import daemon
-    raise typer.Exit(daemon.main(options))
+    from kingbus.daemon.process import main
+
+    raise typer.Exit(main(options))
 
 
 def build_standalone_node_options(
@@ -123,7 +124,8 @@ def build_standalone_node_options(
 
     named_mode = {} if mode is None else {"mode": parse_mode_option(mode)}
 
-    from kingbus import config, daemon
+    from kingbus.daemon import config
+    from kingbus.daemon.startup.options import NO_PEER_URL, options_of
 
     password_file = str(source_password_file.absolute()) if source_password_file else None
     found = config.parse(
@@ -131,7 +133,7 @@ def build_standalone_node_options(
             "name": socket.gethostname()[:64] or "kingbus",
             # Use a dummy peer URL. A standalone node has no Raft peers and never listens on this URL, but the
             # configuration requires a valid value.
-            "peer-url": daemon.NO_PEER_URL,
+            "peer-url": NO_PEER_URL,
             "data-dir": str(data_dir),
             "source": {
                 "addr": address,
@@ -145,4 +147,4 @@ def build_standalone_node_options(
             **(settings or {}),
         }
     )
-    return replace(daemon.options_of(found, standalone=True), names_listen_address=bool(listen))
+    return replace(options_of(found, standalone=True), names_listen_address=bool(listen))

@@ -12,7 +12,35 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kingbus.api_types import AtRestData
+from kingbus.admin.health import first_screen
+from kingbus.admin.health.brief import summarize_relay
+from kingbus.admin.health.checks.examination import find_problems
+from kingbus.admin.health.checks.failed_requests import build_unreachable_node_finding, build_waiting_node_finding
+from kingbus.admin.health.checks.finding import Finding
+from kingbus.admin.health.next_step import NO_ANSWER_TEXT, Plan, choose_next_step
+from kingbus.admin.health.report import (
+    ClusterHealthReport,
+    SourceStatus,
+    UnknownSourceStatus,
+    list_connected_replicas,
+    merge_newer_member_states,
+)
+from kingbus.admin.health.site import ChannelServersSummary, summarize_channels
+from kingbus.admin.health.status_rows import (
+    MEMBER_COLUMNS,
+    REPLICA_COLUMNS,
+    SOURCE_COLUMNS,
+    build_member_table_rows,
+    build_replica_table_rows,
+    build_source_table_rows,
+    format_failover_readiness_lines,
+    format_log_retention_lines,
+)
+from kingbus.admin.health.verdict import DOWN, EXIT_CODE_BY_STATUS, OK, ClusterHealthVerdict, derive_cluster_verdict
+from kingbus.base.api_types import AtRestData
+from kingbus.base.errors import KingbusError
+from kingbus.base.gtid_texts import shorten_gtid_sets
+from kingbus.base.texts import quote_shell_word
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import format_archive_status_fields, format_source_status_fields
 from kingbus.cli.common.errors import UsageError
@@ -27,35 +55,7 @@ from kingbus.cli.common.options import (
     TokenFileOption,
 )
 from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_fields, show_json, show_table
-from kingbus.cli.recover.recoveries import RECOVERY_TABLE_COLUMNS as RECOVERY_COLUMNS
-from kingbus.errors import KingbusError
-from kingbus.gtid_texts import shorten_gtid_sets
-from kingbus.health import first_screen
-from kingbus.health.brief import summarize_relay
-from kingbus.health.checks.examination import find_problems
-from kingbus.health.checks.failed_requests import build_unreachable_node_finding, build_waiting_node_finding
-from kingbus.health.checks.finding import Finding
-from kingbus.health.next_step import NO_ANSWER_TEXT, Plan, choose_next_step
-from kingbus.health.report import (
-    ClusterHealthReport,
-    SourceStatus,
-    UnknownSourceStatus,
-    list_connected_replicas,
-    merge_newer_member_states,
-)
-from kingbus.health.site import ChannelServersSummary, summarize_channels
-from kingbus.health.status_rows import (
-    MEMBER_COLUMNS,
-    REPLICA_COLUMNS,
-    SOURCE_COLUMNS,
-    build_member_table_rows,
-    build_replica_table_rows,
-    build_source_table_rows,
-    format_failover_readiness_lines,
-    format_log_retention_lines,
-)
-from kingbus.health.verdict import DOWN, EXIT_CODE_BY_STATUS, OK, ClusterHealthVerdict, derive_cluster_verdict
-from kingbus.texts import quote_shell_word
+from kingbus.recover.commands.recoveries import RECOVERY_TABLE_COLUMNS as RECOVERY_COLUMNS
 
 if TYPE_CHECKING:
     from pathlib import Path

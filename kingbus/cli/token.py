@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from kingbus.api_types import CreateToken
+from kingbus.base.api_types import CreateToken
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option

@@ -10,7 +10,10 @@ from typing import Annotated
 
 import typer
 
-from kingbus.api_types import ChangeUser, CreateUser, NameUser, NewUserData, UserData
+from kingbus.base.api_types import ChangeUser, CreateUser, NameUser, NewUserData, UserData
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.logins import AWS_IAM_LOGIN
+from kingbus.base.texts import format_shell_arguments
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import (
@@ -28,9 +31,6 @@ from kingbus.cli.common.options import (
     TokenFileOption,
 )
 from kingbus.cli.common.output import print_stderr, print_stdout, report_change, show_json, show_table
-from kingbus.errors import KingbusError
-from kingbus.inputs.logins import AWS_IAM_LOGIN
-from kingbus.texts import format_shell_arguments
 
 user_group = typer.Typer(
     name="user", help="Accounts for the API, the command line and the SQL prompt.", no_args_is_help=True
@@ -197,7 +197,7 @@ def _add_tables_and_queries_as(
     """Add the --tables filter and the --queries-as account to the admin API request that creates or changes a user. An
     empty value raises UsageError, so that an unset shell variable cannot silently remove a restriction.
     """
-    from kingbus.inputs.table_patterns import TablePatterns
+    from kingbus.base.inputs.table_patterns import TablePatterns
 
     if tables:
         with as_usage_error("--tables"):

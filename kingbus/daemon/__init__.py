@@ -3,6 +3,8 @@
 | module | contains |
 |---|---|
 | `process` | one process, from its options to its exit code |
+| `config` | the configuration file, and the credentials that it names |
+| `offline` | work on the directory of a stopped node |
 | `startup`, `waiting_ports` | what happens before the node runs, and what its ports answer meanwhile |
 | `wiring`, `deferred` | how the node's objects are built |
 | `node_process` | its tree of tasks, and the order in which they start and stop |
@@ -18,7 +20,7 @@
 | `attributes` | what this member publishes |
 | `identity` | the log id, which is behind a cluster's server ids and uuids |
 | `trial` | whether a restored cluster replaces a lost one |
-| `recoveries`, `replica_memory` | the lifetime of recoveries; known replicas, over a restart |
+| `replica_memory` | known replicas, over a restart |
 | `timekeeper` | the proven time, by which things expire |
 | `disk`, `full_disk`, `capacity` | use of the reserve, a full disk, and whether more fits |
 | `cpu`, `cpu_limits` | a lack of CPU time, and the limits of control groups |
@@ -27,11 +29,5 @@
 | `log_repairer`, `peer_entries` | repairing a damaged log, with entries from peers |
 | `replay`, `freshness` | the reserve and the logins of a member that catches up |
 | `node_problems`, `measures`, `gauges`, `problem_gauge` | what the node reports about itself |
-| `site_gauge` | the metric of the primary, its commits, its successor and the guards |
 | `supervisor`, `loop_latency` | systemd, and long turns of the event loop |
 """
-
-from kingbus.daemon.process import main
-from kingbus.daemon.startup.options import NO_PEER_URL, NodeOptions, StartRefusedError, options_of
-
-__all__ = ["NO_PEER_URL", "NodeOptions", "StartRefusedError", "main", "options_of"]

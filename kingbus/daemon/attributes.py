@@ -4,11 +4,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import KW_ONLY, dataclass
 
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
+from kingbus.base.pb.command_pb2 import MemberAttributes
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.daemon.authentication import ClusterAuthRequirementTracker
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import MemberAttributes
 
 
 @dataclass(eq=False, repr=False)

@@ -1,8 +1,8 @@
 """Tracks which credentials the cluster requires for admin API requests.
 
-That setting is stored in the Raft log (see `state.authentication`), so a member's copy may be outdated after a start, a
-join or a snapshot. The member then asks its peers, and uses a peer's answer until it has applied as much of the Raft
-log as that peer.
+That setting is stored in the Raft log (see `relay.state.authentication`), so a member's copy may be outdated after a
+start, a join or a snapshot. The member then asks its peers, and uses a peer's answer until it has applied as much of
+the Raft log as that peer.
 """
 
 import json
@@ -11,22 +11,19 @@ from typing import Final
 
 import trio
 
-from kingbus import log
-from kingbus.accounts.token_verifiers import make_token_verifier
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.api.member_requests import packed, unpacked
-from kingbus.beat import sleep_until_changed
-from kingbus.config.credentials import Credentials
+from kingbus.base import log
+from kingbus.base.beat import sleep_until_changed
+from kingbus.base.errors import KingbusError
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.membership.member import Member
+from kingbus.base.pb.command_pb2 import Authentication
+from kingbus.base.tasks import run_for_each
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.errors import KingbusError
-from kingbus.membership.cluster import Cluster
-from kingbus.membership.member import Member
-from kingbus.pb.command_pb2 import Authentication
-from kingbus.state.authentication import (
-    build_auth_announcement,
-    derive_cluster_authentication,
-)
-from kingbus.tasks import run_for_each
+from kingbus.daemon.config.credentials import Credentials
+from kingbus.relay.accounts.token_verifiers import make_token_verifier
+from kingbus.relay.state.authentication import build_auth_announcement, derive_cluster_authentication
 from kingbus.transport.call import CallReply
 
 _log = log.get_logger("admin")

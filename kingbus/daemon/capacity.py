@@ -1,10 +1,10 @@
 """Tells whether this node can store more transactions, and gives the reason if it cannot."""
 
+from kingbus.admin.health.member_warnings import warn_if_disk_stalls
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.daemon.disk import NodeDiskUsageTracker
 from kingbus.daemon.full_disk import DiskSpaceMonitor
-from kingbus.health.member_warnings import warn_if_disk_stalls
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.retention.purger import BinlogPurger
+from kingbus.relay.retention.purger import BinlogPurger
 
 
 class StorageCapacity:

@@ -4,16 +4,16 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 
 import trio
 
-from kingbus.config.credentials import Credentials
+from kingbus.base.pb.command_pb2 import Advertised, TlsOptions
 from kingbus.daemon.channel import Channel
 from kingbus.daemon.channels import ChannelManager
-from kingbus.pb.command_pb2 import Advertised, TlsOptions
-from kingbus.replicas.attempts import ReplicaAttachAttempt
-from kingbus.replicas.server.binlog_server import BinlogServer
-from kingbus.retention.departures import ReplicaDisconnect
-from kingbus.servers.connection import SourceConnection
-from kingbus.servers.server_info import SourceInfo
-from kingbus.source.choice.inquiry import SourceLoginParameters
+from kingbus.daemon.config.credentials import Credentials
+from kingbus.mysql.servers.connection import SourceConnection
+from kingbus.mysql.servers.server_info import SourceInfo
+from kingbus.relay.replicas.attempts import ReplicaAttachAttempt
+from kingbus.relay.replicas.server.binlog_server import BinlogServer
+from kingbus.relay.retention.departures import ReplicaDisconnect
+from kingbus.relay.source.choice.inquiry import SourceLoginParameters
 
 
 class AllChannelsView:

@@ -11,11 +11,11 @@ from typing import Final
 
 import trio
 
-from kingbus import log, metrics
+from kingbus.base import log, metrics
+from kingbus.base.tasks import run_for_each
 from kingbus.daemon.channel import Channel, OtherChannelsGetter
-from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.tasks import run_for_each
+from kingbus.relay.log.channel_log import ChannelBinlogReader
+from kingbus.relay.log.relays import RelayStateMachine
 
 _log = log.get_logger("daemon")
 

@@ -2,10 +2,10 @@
 
 import trio
 
-from kingbus.membership.cluster import Cluster
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.relay_state import RelayState
+from kingbus.base.membership.cluster import Cluster
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.relay_state import RelayState
 
 
 class ClusterView:

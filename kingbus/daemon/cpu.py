@@ -7,15 +7,15 @@ from typing import Final
 
 import trio
 
-from kingbus import log, metrics
 from kingbus.admin.status.cluster_status import STARVATION_ENDED, STARVATION_PROBLEM, STARVATION_RPC_METHOD
-from kingbus.beat import next_aligned_wakeup_time
+from kingbus.base import log, metrics
+from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.delay import own_delay
+from kingbus.base.errors import KingbusError
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.tasks import run_for_each
+from kingbus.base.threads import BlockingCallRunner
 from kingbus.daemon.cpu_limits import CpuLimit, read_cpu_limits
-from kingbus.delay import own_delay
-from kingbus.errors import KingbusError
-from kingbus.problems import Problem, ProblemCode
-from kingbus.tasks import run_for_each
-from kingbus.threads import BlockingCallRunner
 from kingbus.transport.transport import Transport
 
 _log = log.get_logger("daemon")

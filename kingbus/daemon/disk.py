@@ -9,10 +9,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from kingbus.state.retention import NodeDiskUsage, compute_rocksdb_disk_budget
-from kingbus.storage.log import RaftLogStore
-from kingbus.storage.state_store import StateStore
-from kingbus.threads import BlockingCallRunner
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.storage.log import RaftLogStore
+from kingbus.cluster.storage.state_store import StateStore
+from kingbus.relay.state.retention import NodeDiskUsage, compute_rocksdb_disk_budget
 
 PEAK_INDEX_SIZE_DECAY_FACTOR: Final = 0.9995
 """The factor by which the remembered peak size of the RocksDB index shrinks at each measurement, about once a second.
@@ -26,7 +26,7 @@ disk budget divided by this number.
 
 class NodeDiskUsageTracker:
     """Tracks how much of `reserve-data-size` the node's Raft log and RocksDB index use, so that old binlog files are
-    purged in time. Implements `retention.purger.DiskUsageMeter`.
+    purged in time. Implements `relay.retention.purger.DiskUsageMeter`.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
 """Checks whether this node and the other voting members could serve as Raft leader, which requires an uncorrupted log,
 free disk space, CPU time and a connection to each source server.
 
-This module only collects the results; `node.fitness` decides whether to transfer the leadership.
+This module only collects the results; `cluster.node.fitness` decides whether to transfer the leadership.
 """
 
 import json
@@ -11,15 +11,15 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.admin.failover.reach import SourceReachabilityMonitor
+from kingbus.base.delay import own_delay
+from kingbus.base.delay.starvation import CpuSupply
+from kingbus.base.errors import KingbusError
+from kingbus.base.tasks import run_for_each
+from kingbus.cluster.node.fitness import SourceAccessLevel, VoterHealth
+from kingbus.cluster.storage.damage import DamagedSegmentTracker
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.full_disk import DiskSpaceMonitor
-from kingbus.delay import own_delay
-from kingbus.delay.starvation import CpuSupply
-from kingbus.errors import KingbusError
-from kingbus.node.fitness import SourceAccessLevel, VoterHealth
-from kingbus.storage.damage import DamagedSegmentTracker
-from kingbus.tasks import run_for_each
+from kingbus.failover.node.reach import SourceReachabilityMonitor
 from kingbus.transport.transport import Transport
 
 LEADER_FITNESS_RPC_METHOD: Final = "fitness"
@@ -31,7 +31,7 @@ tries twice, so a source that only just answers causes no change of leader.
 
 class LeaderFitnessChecker:
     """Checks whether this node and the other voters are fit to be the Raft leader: each needs disk space, an undamaged
-    log and access to the source servers. Implements `node.handover.LeaderFitnessChecker`.
+    log and access to the source servers. Implements `cluster.node.handover.LeaderFitnessChecker`.
     """
 
     def __init__(

@@ -5,23 +5,24 @@ from functools import partial
 
 import trio
 
-from kingbus import __version__, metrics
-from kingbus.admin.channels.primary_watch import PrimaryWatch
+from kingbus import __version__
 from kingbus.admin.http.access import AccessSettings, AsgiApp
 from kingbus.admin.http.app import create_app
 from kingbus.admin.http.pacing import HandshakePacer
-from kingbus.admin.http.proxy_questions import ProxyQuestions
 from kingbus.admin.http.server import create_metrics_app, require_tls_except_for_probes, serve_http
 from kingbus.admin.http.tls import HttpPortTlsConfig
 from kingbus.admin.service.operations import AdminOperationRegistry
+from kingbus.base import metrics
+from kingbus.base.net.connection_limits import ConnectionLimiter
+from kingbus.base.net.open_files import PortConnectionLimits
+from kingbus.base.net.sockets import bound_address
+from kingbus.base.pb.command_pb2 import Authentication
 from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
 from kingbus.daemon.startup.options import NodeOptions
 from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.tls.admin_tls import AdminApiTlsManager
-from kingbus.net.connection_limits import ConnectionLimiter
-from kingbus.net.open_files import PortConnectionLimits
-from kingbus.net.sockets import bound_address
-from kingbus.pb.command_pb2 import Authentication
+from kingbus.failover.node.proxies.primary_watch import PrimaryWatch
+from kingbus.failover.node.proxies.questions import ProxyQuestions
 
 
 class HttpEndpoints:

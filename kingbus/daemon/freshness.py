@@ -11,14 +11,14 @@ from typing import Final
 
 import trio
 
-from kingbus.beat import sleep_until_changed
+from kingbus.base.beat import sleep_until_changed
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.node.lag import CATCHING_UP_THRESHOLD_ENTRIES
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.errors import DiskFullError
+from kingbus.cluster.storage.layout import LOGIN_BARRIER_INDEX_FILE
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.node.lag import CATCHING_UP_THRESHOLD_ENTRIES
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.errors import DiskFullError
-from kingbus.storage.layout import LOGIN_BARRIER_INDEX_FILE
-from kingbus.threads import BlockingCallRunner
 
 LOGIN_CATCH_UP_WAIT_SECONDS_MAX: Final = 2.0
 """How long a MySQL client's login waits for a lagging member to catch up, so that the password is not checked against

@@ -9,15 +9,15 @@ from collections.abc import Callable
 
 import trio
 
-from kingbus import log, metrics
-from kingbus.beat import next_aligned_wakeup_time
-from kingbus.broadcast import BroadcastNotification
-from kingbus.errors import KingbusError
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.storage.ballast import DiskBallastFile
-from kingbus.storage.errors import DiskFullError
-from kingbus.storage.log import RaftLogStore
-from kingbus.threads import BlockingCallRunner
+from kingbus.base import log, metrics
+from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.broadcast import BroadcastNotification
+from kingbus.base.errors import KingbusError
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.cluster.storage.ballast import DiskBallastFile
+from kingbus.cluster.storage.errors import DiskFullError
+from kingbus.cluster.storage.log import RaftLogStore
 
 _log = log.get_logger("daemon")
 
@@ -27,7 +27,7 @@ FREE_SPACE_POLL_SECONDS = 1.0
 
 class DiskSpaceMonitor:
     """Tracks whether the data directory's disk is full, and makes writes to the Raft log and the database wait until
-    space is freed. Implements `node.machine.DiskSpaceWaiter`.
+    space is freed. Implements `cluster.node.machine.DiskSpaceWaiter`.
     """
 
     def __init__(self, *, store: RaftLogStore, ballast: DiskBallastFile, runner: BlockingCallRunner) -> None:

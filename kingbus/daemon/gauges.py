@@ -2,13 +2,14 @@
 
 from dataclasses import dataclass
 
-from kingbus import __version__, metrics
+from kingbus import __version__
 from kingbus.admin.service.operations import AdminOperationRegistry
+from kingbus.base import metrics
+from kingbus.cluster.storage.log import RaftLogStore
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.tls.certificates import NodeCertificateManager
-from kingbus.retention.purger import BinlogPurger
-from kingbus.state.promotion import PROMOTION_DONE, get_last_failover_time
-from kingbus.storage.log import RaftLogStore
+from kingbus.relay.retention.purger import BinlogPurger
+from kingbus.relay.state.promotion import PROMOTION_DONE, get_last_failover_time
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -7,12 +7,12 @@ the leader while no name server answers.
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus.beat import sleep_until_changed
-from kingbus.config.model import Config
+from kingbus.base.beat import sleep_until_changed
+from kingbus.base.membership.member import STANDALONE_DOMAIN
+from kingbus.base.net import resolver
+from kingbus.base.problems import Problem, ProblemCode
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.membership.member import STANDALONE_DOMAIN
-from kingbus.net import resolver
-from kingbus.problems import Problem, ProblemCode
+from kingbus.daemon.config.model import Config
 
 _LIST_EVERY_SECONDS: Final = 0.5
 

@@ -14,12 +14,12 @@ from typing import Final
 import trio
 
 from kingbus.admin.common.proposals import propose
-from kingbus.node.machine import ThreadRunner
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Command, DrawnIdentity
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.relay_state import RelayState
-from kingbus.storage.directory import DataDirectory
+from kingbus.base.pb.command_pb2 import Command, DrawnIdentity
+from kingbus.cluster.node.machine import ThreadRunner
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.relay_state import RelayState
 
 IDENTITY_WAIT_SECONDS_MAX: Final = 5.0
 """How long a MySQL client that connects to a new cluster waits for the leader to generate the cluster's server id and

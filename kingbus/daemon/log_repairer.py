@@ -1,6 +1,6 @@
 """Repairs corruption in this node's Raft log while the node runs, using entries fetched from other members.
 
-This module schedules the repair attempts, and `storage.live_repair` rewrites the files.
+This module schedules the repair attempts, and `cluster.storage.live_repair` rewrites the files.
 """
 
 import time
@@ -11,18 +11,18 @@ from typing import Final
 
 import trio
 
-from kingbus import log
-from kingbus.backoff import ExponentialBackoff
-from kingbus.beat import next_aligned_wakeup_time
+from kingbus.base import log
+from kingbus.base.backoff import ExponentialBackoff
+from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.errors import KingbusError
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.storage.damage import SegmentDamage
+from kingbus.cluster.storage.errors import StorageError
+from kingbus.cluster.storage.live_repair import repair_segment_from_peer
+from kingbus.cluster.storage.log import RaftLogStore
 from kingbus.daemon.peer_entries import PeerRaftEntryExchange
-from kingbus.errors import KingbusError
 from kingbus.raft.types import Entry
-from kingbus.state.command import head_bytes
-from kingbus.storage.damage import SegmentDamage
-from kingbus.storage.errors import StorageError
-from kingbus.storage.live_repair import repair_segment_from_peer
-from kingbus.storage.log import RaftLogStore
-from kingbus.threads import BlockingCallRunner
+from kingbus.relay.state.command import head_bytes
 
 _log = log.get_logger("daemon")
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import trio
 
-from kingbus import metrics
+from kingbus.base import metrics
 
 RECORDED_ITERATION_SECONDS_MIN = 0.005
 """Event loop iterations shorter than this many seconds are harmless, and are left out of the Prometheus histogram of

@@ -12,15 +12,15 @@ from typing import Final
 
 import trio
 
-from kingbus import metrics
 from kingbus.admin.api.replies import MeasuresData
 from kingbus.admin.api.schema import time_text
+from kingbus.base import metrics
+from kingbus.base.delay import own_delay
+from kingbus.base.net.open_files import count_open_files, limit
+from kingbus.base.threads import BlockingCallRunner
 from kingbus.daemon.disk import NodeDiskUsageTracker
-from kingbus.delay import own_delay
-from kingbus.net.open_files import count_open_files, limit
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.retention.purger import BinlogPurger
-from kingbus.threads import BlockingCallRunner
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.retention.purger import BinlogPurger
 
 RESOURCE_SAMPLE_INTERVAL_SECONDS: Final = 10.0
 LATENCY_SAMPLES_MAX: Final = 30

@@ -4,6 +4,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
+from kingbus.admin.health.member_warnings import warn_if_redundancy_lost, warn_if_reserve_size_too_small
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.texts import format_and_n_more_suffix
 from kingbus.daemon.authentication import ClusterAuthRequirementTracker
 from kingbus.daemon.capacity import StorageCapacity
 from kingbus.daemon.channel_view import AllChannelsView
@@ -12,10 +15,7 @@ from kingbus.daemon.configured.file_offers import FileOffers
 from kingbus.daemon.configured.initial import ConfiguredChannelCreator
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.start import OpenedNode
-from kingbus.health.member_warnings import warn_if_redundancy_lost, warn_if_reserve_size_too_small
-from kingbus.problems import Problem, ProblemCode
-from kingbus.state.secure_transport import SecureTransport, get_secure_transport
-from kingbus.texts import format_and_n_more_suffix
+from kingbus.relay.state.secure_transport import SecureTransport, get_secure_transport
 
 _READERS_NAMED_MAX: Final = 5
 

@@ -35,8 +35,15 @@ from functools import partial
 
 import trio
 
-from kingbus import log
 from kingbus.admin.status.cluster_status import EXIT_REPORT_RPC_METHOD, EXIT_REPORT_SECONDS_MAX
+from kingbus.base import log
+from kingbus.base.errors import KingbusError
+from kingbus.base.net.sockets import start_listening
+from kingbus.base.tasks import race, run_for_each
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.node.invitation import invite_disconnected_members
+from kingbus.cluster.node.status import Removed
+from kingbus.cluster.storage.errors import DamagedDatabaseError
 from kingbus.daemon.configured.reconcile import run_reconcile_loop
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.options import NodeOptions
@@ -47,13 +54,6 @@ from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.daemon.wiring.parts import NodeComponents
-from kingbus.errors import KingbusError
-from kingbus.net.sockets import start_listening
-from kingbus.node.invitation import invite_disconnected_members
-from kingbus.node.status import Removed
-from kingbus.storage.errors import DamagedDatabaseError
-from kingbus.tasks import race, run_for_each
-from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 

@@ -1,5 +1,5 @@
 """Decides when to rewrite completed segment files of the Raft log in a packed format.
-`storage.packing` does the rewriting.
+`cluster.storage.packing` does the rewriting.
 
 Packing runs in the background.
 """
@@ -9,15 +9,15 @@ from typing import Final
 
 import trio
 
-from kingbus import log
-from kingbus.beat import next_aligned_wakeup_time
+from kingbus.base import log
+from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.storage.errors import StorageError
+from kingbus.cluster.storage.log import RaftLogStore
+from kingbus.cluster.storage.packing import SegmentPacker
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.relay.pacing import compute_background_pause_seconds
-from kingbus.state.command import head_bytes
-from kingbus.storage.errors import StorageError
-from kingbus.storage.log import RaftLogStore
-from kingbus.storage.packing import SegmentPacker
-from kingbus.threads import BlockingCallRunner
+from kingbus.relay.log.pacing import compute_background_pause_seconds
+from kingbus.relay.state.command import head_bytes
 
 _log = log.get_logger("daemon")
 

@@ -4,12 +4,12 @@ import struct
 from contextlib import suppress
 from typing import Final
 
-from kingbus.crc import crc32
+from kingbus.base.crc import crc32
+from kingbus.base.errors import KingbusError
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.storage.log import RaftLogStore
 from kingbus.daemon.cluster_view import ClusterView
-from kingbus.errors import KingbusError
 from kingbus.raft.types import Entry, EntryType
-from kingbus.storage.log import RaftLogStore
-from kingbus.threads import BlockingCallRunner
 from kingbus.transport.call import BODY_BYTES_MAX
 from kingbus.transport.errors import CallRefusedError
 from kingbus.transport.transport import Transport

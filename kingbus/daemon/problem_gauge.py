@@ -8,11 +8,11 @@ from typing import Final
 
 import trio
 
-from kingbus import metrics
+from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.admin.status.examiner import ClusterHealthChecker
-from kingbus.daemon.site_gauge import export_status_summary_metrics
-from kingbus.health.table import PROBLEM_KINDS_BY_CODE
-from kingbus.problems import ProblemCode
+from kingbus.base import metrics
+from kingbus.base.problems import ProblemCode
+from kingbus.failover.node.site_gauge import export_status_summary_metrics
 
 SCRAPE_WAIT_SECONDS_MAX: Final = 0.25
 """How long a Prometheus scrape waits for a new health check of the cluster before it uses the previous result."""

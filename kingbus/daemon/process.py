@@ -12,8 +12,20 @@ from functools import partial
 
 import trio
 
-from kingbus import log
-from kingbus.config.exposure import find_exposure_problems
+from kingbus.base import log
+from kingbus.base.delay import own_delay
+from kingbus.base.errors import ConfigError, KingbusError
+from kingbus.base.net.idle_reads import IdleReadingClock
+from kingbus.base.net.open_files import (
+    REPLICA_CONNECTIONS_MAX,
+    PortConnectionLimits,
+    add_open_files_hint,
+    raise_open_files_limit,
+)
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.node.bootstrap import write_member_removed_marker
+from kingbus.cluster.node.errors import MemberRemovedError
+from kingbus.daemon.config.exposure import find_exposure_problems
 from kingbus.daemon.loop_latency import EventLoopLatencyRecorder
 from kingbus.daemon.node_process import NodeProcess
 from kingbus.daemon.reopening import NodeReopenController
@@ -29,18 +41,6 @@ from kingbus.daemon.startup.start import open_node
 from kingbus.daemon.startup.waiting import WaitingRoom
 from kingbus.daemon.supervisor import is_run_by_service_manager, suspend_watchdog
 from kingbus.daemon.waiting_ports import serve_while_waiting
-from kingbus.delay import own_delay
-from kingbus.errors import ConfigError, KingbusError
-from kingbus.net.idle_reads import IdleReadingClock
-from kingbus.net.open_files import (
-    REPLICA_CONNECTIONS_MAX,
-    PortConnectionLimits,
-    add_open_files_hint,
-    raise_open_files_limit,
-)
-from kingbus.node.bootstrap import write_member_removed_marker
-from kingbus.node.errors import MemberRemovedError
-from kingbus.threads import BlockingCallRunner
 from kingbus.transport.errors import CloneError
 
 _log = log.get_logger("daemon")

@@ -2,7 +2,7 @@
 
 This is done to install data files downloaded from a peer, or to replace a corrupt index database. The number of such
 restarts is limited, so that a bad disk cannot cause an endless loop. A node also restarts to lend its directory to a
-command; see `storage.pause`.
+command; see `cluster.storage.pause`.
 """
 
 from collections import deque
@@ -13,20 +13,20 @@ from typing import Final
 
 import trio
 
-from kingbus import log
-from kingbus.beat import next_aligned_wakeup_time
+from kingbus.base import log
+from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.cluster.storage.copy.errors import StaleCopyManifestError, UnusableDonorError
+from kingbus.cluster.storage.copy.install import free_space_for_copy, install_copied_files
+from kingbus.cluster.storage.copy.staging import remove_staged_copy
+from kingbus.cluster.storage.directory import DataDirectory, remove_damaged_databases
+from kingbus.cluster.storage.errors import DiskFullError
+from kingbus.cluster.storage.pause import is_pause_requested
+from kingbus.cluster.storage.state_store import StateStore
 from kingbus.daemon.copy.download import StagedDataFileCopy
 from kingbus.daemon.copy.recipient import Recipient
 from kingbus.daemon.startup.start import OpenedNode, rename_corrupt_index_database
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.storage.copy.errors import StaleCopyManifestError, UnusableDonorError
-from kingbus.storage.copy.install import free_space_for_copy, install_copied_files
-from kingbus.storage.copy.staging import remove_staged_copy
-from kingbus.storage.directory import DataDirectory, remove_damaged_databases
-from kingbus.storage.errors import DiskFullError
-from kingbus.storage.pause import is_pause_requested
-from kingbus.storage.state_store import StateStore
-from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 

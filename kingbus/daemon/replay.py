@@ -7,12 +7,12 @@ only for its own work that can make progress, so it never waits for ever.
 
 from typing import Final
 
-from kingbus.beat import sleep_until_changed
+from kingbus.base.beat import sleep_until_changed
+from kingbus.cluster.node.lag import CATCHING_UP_THRESHOLD_ENTRIES
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.cluster.storage.log import RaftLogStore
 from kingbus.daemon.disk import NodeDiskUsageTracker
 from kingbus.daemon.packer import PackingTask
-from kingbus.node.lag import CATCHING_UP_THRESHOLD_ENTRIES
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.storage.log import RaftLogStore
 
 CATCH_UP_POLL_SECONDS: Final = 0.5
 UNTHROTTLED_FREE_SEGMENTS_MIN: Final = 3

@@ -12,16 +12,20 @@ from typing import Final
 
 import trio
 
-from kingbus import log
-from kingbus.retention.purger import REPLICA_POSITION_POLL_SECONDS
-from kingbus.retention.replica_needs import decode_retention_needs, encode_retention_needs, is_forgotten_or_refused
-from kingbus.retention.replica_tracker import IDLE_MEMBER_POLL_SECONDS
-from kingbus.state.proven_time import RESTART_SECONDS_MAX
-from kingbus.state.retention import OldestBinlogNeededByReplica
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.errors import StorageError
-from kingbus.storage.layout import REPLICA_POSITIONS_FILE
-from kingbus.threads import BlockingCallRunner
+from kingbus.base import log
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.errors import StorageError
+from kingbus.cluster.storage.layout import REPLICA_POSITIONS_FILE
+from kingbus.relay.retention.purger import REPLICA_POSITION_POLL_SECONDS
+from kingbus.relay.retention.replica_needs import (
+    decode_retention_needs,
+    encode_retention_needs,
+    is_forgotten_or_refused,
+)
+from kingbus.relay.retention.replica_tracker import IDLE_MEMBER_POLL_SECONDS
+from kingbus.relay.state.proven_time import RESTART_SECONDS_MAX
+from kingbus.relay.state.retention import OldestBinlogNeededByReplica
 
 _log = log.get_logger("daemon")
 

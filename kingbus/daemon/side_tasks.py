@@ -12,12 +12,12 @@ from typing import Final
 
 import trio
 
-from kingbus import log
-from kingbus.backoff import ExponentialBackoff
-from kingbus.problems import Problem, ProblemCode
-from kingbus.security.secrets import SecretError
-from kingbus.storage.errors import DamagedDatabaseError, FatalStorageError
-from kingbus.texts import escape_and_truncate
+from kingbus.base import log
+from kingbus.base.backoff import ExponentialBackoff
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.security.secrets import SecretError
+from kingbus.base.texts import escape_and_truncate
+from kingbus.cluster.storage.errors import DamagedDatabaseError, FatalStorageError
 
 _log = log.get_logger("daemon")
 
@@ -31,13 +31,13 @@ FAILURE_REASON_CHARACTERS_MAX: Final = 200
 
 _FATAL_MODULE_PREFIXES: Final = (
     "kingbus.raft.",
-    "kingbus.state.",
-    "kingbus.storage.",
-    "kingbus.node.raft_driver",
-    "kingbus.relay.relays",
-    "kingbus.relay.channel_log",
+    "kingbus.relay.state.",
+    "kingbus.cluster.storage.",
+    "kingbus.cluster.node.raft_driver",
+    "kingbus.relay.log.relays",
+    "kingbus.relay.log.channel_log",
 )
-_NON_FATAL_MODULES: Final = frozenset({"kingbus.storage.packing", "kingbus.storage.packed_writer"})
+_NON_FATAL_MODULES: Final = frozenset({"kingbus.cluster.storage.packing", "kingbus.cluster.storage.packed_writer"})
 """The modules whose failed assertions do not end the node. They pack log files into a temporary copy, so a failure
 leaves the original files intact.
 """

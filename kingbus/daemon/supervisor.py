@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from kingbus import log
+from kingbus.base import log
 
 _log = log.get_logger("daemon")
 

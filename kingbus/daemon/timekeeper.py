@@ -1,7 +1,7 @@
 """Keeps a node's proven time: collects the other clocks, and carries the time over a restart.
 
-`state/proven_time.py` has the rules. Only the leader asks for confirmation, because only it hears the source, and only
-it deletes anything.
+`relay/state/proven_time.py` has the rules. Only the leader asks for confirmation, because only it hears the source, and
+only it deletes anything.
 """
 
 import math
@@ -11,16 +11,16 @@ from typing import Final
 
 import trio
 
-from kingbus import log
-from kingbus.beat import next_aligned_wakeup_time
-from kingbus.node.clocks import find_clock_correction, list_clock_differences
-from kingbus.node.machine import ThreadRunner
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.proven_time import RESTART_SECONDS_MAX, ProvenClock, find_witnessed_time
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.errors import StorageError
-from kingbus.storage.layout import PROVEN_TIME_FILE
+from kingbus.base import log
+from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.cluster.node.clocks import find_clock_correction, list_clock_differences
+from kingbus.cluster.node.machine import ThreadRunner
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.errors import StorageError
+from kingbus.cluster.storage.layout import PROVEN_TIME_FILE
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.proven_time import RESTART_SECONDS_MAX, ProvenClock, find_witnessed_time
 
 _log = log.get_logger("daemon")
 

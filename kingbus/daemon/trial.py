@@ -9,10 +9,10 @@ restore, and is then stored in the Raft log (`SourceConfig.trial`).
 from pathlib import Path
 from typing import Final
 
-from kingbus.config import ArchiveSection
-from kingbus.durable_files import replace_file_atomically, sync_directory
-from kingbus.existence import path_exists
-from kingbus.storage.layout import RESTORE_ORIGIN_FILE
+from kingbus.base.durable_files import replace_file_atomically, sync_directory
+from kingbus.base.existence import path_exists
+from kingbus.cluster.storage.layout import RESTORE_ORIGIN_FILE
+from kingbus.daemon.config import ArchiveSection
 
 TRIAL_RESTORE_WARNING_TEXT: Final = (
     "this cluster is a trial restore: it pulls under a server id of its own and acknowledges no "

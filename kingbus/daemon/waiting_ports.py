@@ -5,24 +5,24 @@ from functools import partial
 
 import trio
 
-from kingbus import log, metrics
+from kingbus.base import log, metrics
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.net.connection_limits import ConnectionLimiter, ConnectionSlot
+from kingbus.base.net.open_files import PortConnectionLimits
+from kingbus.base.net.sockets import ListenError, bound_address, open_listeners
+from kingbus.base.problems import ProblemCode
+from kingbus.base.security.authority import AuthorityLineage, TrustedAuthorities
+from kingbus.base.security.revocations import RevokedClientCertificates
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.base.threads import BlockingCallRunner
 from kingbus.daemon.endpoints import HttpEndpoints
 from kingbus.daemon.startup.options import NodeOptions
 from kingbus.daemon.startup.readiness import Readiness
 from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.waiting_api import WAITING_ROLE, WaitingApi, WaitingNode
 from kingbus.daemon.tls.admin_tls import build_admin_tls
-from kingbus.inputs.addresses import Address
-from kingbus.mysql.errors import node_waiting_error
-from kingbus.net.connection_limits import ConnectionLimiter, ConnectionSlot
-from kingbus.net.open_files import PortConnectionLimits
-from kingbus.net.sockets import ListenError, bound_address, open_listeners
-from kingbus.problems import ProblemCode
-from kingbus.replicas.server.binlog_server import turn_client_away
-from kingbus.security.authority import AuthorityLineage, TrustedAuthorities
-from kingbus.security.revocations import RevokedClientCertificates
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.threads import BlockingCallRunner
+from kingbus.mysql.protocol.errors import node_waiting_error
+from kingbus.relay.replicas.server.binlog_server import turn_client_away
 
 _log = log.get_logger("daemon")
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Protocol
 
-from kingbus.errors import ConfigError, ConfigProblem
+from kingbus.base.errors import ConfigError, ConfigProblem
 from kingbus.raft.storage import Storage
 from kingbus.raft.types import NO_LIMIT, NONE, STORAGE_THREADS
 

@@ -4,7 +4,7 @@ The calling code can recover from these exceptions. A broken Raft invariant inst
 process.
 """
 
-from kingbus.errors import KingbusError
+from kingbus.base.errors import KingbusError
 
 
 class RaftError(KingbusError):

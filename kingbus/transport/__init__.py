@@ -14,8 +14,8 @@ sends a request to a member of which only the address is known; `security` says 
 | `security`, `tls`, `errors` | certificates, encryption, and what may fail |
 """
 
-from kingbus.membership.cluster import Cluster
-from kingbus.membership.member import Member
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.membership.member import Member
 from kingbus.transport.call import CallReply
 from kingbus.transport.connection import open_listener
 from kingbus.transport.errors import (

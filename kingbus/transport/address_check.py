@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from kingbus.pb import peer_pb2
+from kingbus.base.pb import peer_pb2
 from kingbus.transport.call import greet
 from kingbus.transport.clones import CloneSighting
 from kingbus.transport.connection import LINK_ERRORS

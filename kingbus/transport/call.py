@@ -11,8 +11,8 @@ from dataclasses import dataclass
 import trio
 
 from kingbus import __version__
-from kingbus.net import resolver
-from kingbus.pb import peer_pb2
+from kingbus.base.net import resolver
+from kingbus.base.pb import peer_pb2
 from kingbus.transport.codec import (
     CALL_LIMITS,
     HELLO_LIMITS,

@@ -16,10 +16,10 @@ from enum import IntEnum
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 from google.protobuf.message import Message as ProtobufMessage
 
-from kingbus.crc import crc32
-from kingbus.pb import raft_pb2
+from kingbus.base.crc import crc32
+from kingbus.base.pb import raft_pb2
+from kingbus.cluster.storage.record import snapshot_from_pb, snapshot_to_pb
 from kingbus.raft.types import LOCAL_MESSAGES, Entry, EntryType, Message, MessageType
-from kingbus.storage.record import snapshot_from_pb, snapshot_to_pb
 from kingbus.transport.errors import FrameError
 
 PROTOCOL = 1

@@ -13,11 +13,11 @@ from typing import Protocol
 
 import trio
 
-from kingbus.inputs.addresses import INVALID_HOST_MESSAGE, Address
-from kingbus.membership.member import PeerAddress
-from kingbus.net import resolver, sockets
-from kingbus.net.socket_owner import is_from_own_user
-from kingbus.pb import peer_pb2
+from kingbus.base.inputs.addresses import INVALID_HOST_MESSAGE, Address
+from kingbus.base.membership.member import PeerAddress
+from kingbus.base.net import resolver, sockets
+from kingbus.base.net.socket_owner import is_from_own_user
+from kingbus.base.pb import peer_pb2
 from kingbus.transport.codec import Buffer, drop_sent
 from kingbus.transport.errors import AddressInUseError, PeerUnreachableError, TlsError, TransportError
 from kingbus.transport.tls import CLUSTER_NAME, TlsStream

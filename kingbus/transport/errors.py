@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from kingbus.errors import KingbusError
+from kingbus.base.errors import KingbusError
 
 
 class TransportError(KingbusError):

@@ -10,11 +10,11 @@ depend on sockets.
 from dataclasses import dataclass
 from enum import Enum
 
-from kingbus.errors import DIFFERENT_LOGS_ADVICE, DIFFERENT_LOGS_TEXT
-from kingbus.membership.cluster import Cluster
-from kingbus.membership.errors import MembershipError
-from kingbus.membership.member import normalize_url
-from kingbus.pb import peer_pb2
+from kingbus.base.errors import DIFFERENT_LOGS_ADVICE, DIFFERENT_LOGS_TEXT
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.membership.errors import MembershipError
+from kingbus.base.membership.member import normalize_url
+from kingbus.base.pb import peer_pb2
 from kingbus.transport.codec import PROTOCOL
 from kingbus.version import FULL_STOP_UPGRADE_ADVICE, is_release_before
 

@@ -6,8 +6,8 @@ from collections.abc import Mapping, Sequence
 
 import trio
 
-from kingbus.net import idle_reads
-from kingbus.pb import peer_pb2
+from kingbus.base.net import idle_reads
+from kingbus.base.pb import peer_pb2
 from kingbus.raft.types import Message, MessageType
 from kingbus.transport.codec import (
     APPEND_LIMITS,

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 
 import trio
 
-from kingbus.log import get_logger
-from kingbus.pb import peer_pb2
+from kingbus.base.log import get_logger
+from kingbus.base.pb import peer_pb2
 from kingbus.transport.call import BODY_BYTES_MAX
 from kingbus.transport.connection import Connection
 from kingbus.transport.errors import CallRefusedError

@@ -15,10 +15,10 @@ from typing import Protocol
 
 import trio
 
-from kingbus import metrics
-from kingbus.backoff import ExponentialBackoff
-from kingbus.log import Logger
-from kingbus.pb import peer_pb2
+from kingbus.base import metrics
+from kingbus.base.backoff import ExponentialBackoff
+from kingbus.base.log import Logger
+from kingbus.base.pb import peer_pb2
 from kingbus.raft.types import Message, MessageType
 from kingbus.transport.call import greet
 from kingbus.transport.clones import CloneSighting

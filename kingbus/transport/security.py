@@ -11,9 +11,9 @@ from typing import Final, Protocol
 
 import trio
 
-from kingbus.membership.cluster import Cluster
-from kingbus.pb import peer_pb2
-from kingbus.security.authority import MEMBER_ORGANIZATIONAL_UNIT, MemberCertificateIdentity
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.pb import peer_pb2
+from kingbus.base.security.authority import MEMBER_ORGANIZATIONAL_UNIT, MemberCertificateIdentity
 from kingbus.transport.connection import Connection, Dial, accept_tls, dial
 from kingbus.transport.hello import Lane, Refusal, Verdict
 

@@ -19,7 +19,7 @@ from tests.support.servers import MySQLServer
 
 TRANSACTIONS = 600_000
 """300 MB of binary log. A node has the newest 64 MB in memory and reads them in no form."""
-_KNOWS_FORMS = "kingbus/storage/at_rest.py"
+_KNOWS_FORMS = "kingbus/**/storage/at_rest.py"
 _KEY = bytes(range(32))
 """A key that protects nothing."""
 
@@ -29,7 +29,7 @@ def measure(products: Sequence[Product], turns: int, directory: Path, *, transac
 
     A commit from before these forms existed gives no values.
     """
-    able = [each for each in products if (each.program.tree / _KNOWS_FORMS).exists()]
+    able = [each for each in products if any(each.program.tree.glob(_KNOWS_FORMS))]
     measured = Measured(part="at-rest", series={product.name: Series() for product in products})
     key_file = directory / "cluster.key"
     key_file.touch(mode=0o600)

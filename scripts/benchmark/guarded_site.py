@@ -11,7 +11,7 @@ from typing import Any
 import httpx
 import pymysql
 
-from kingbus.procedures.setup.folder.site import CA_FILE, PROXY_FILE, Node, Site
+from kingbus.setup.folder.site import CA_FILE, PROXY_FILE, Node, Site
 from scripts.benchmark import oltp, orders
 from scripts.benchmark.haproxies import HAProxies
 from tests.support import processes

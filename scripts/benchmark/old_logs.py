@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.state.command import head_bytes
-from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey
-from kingbus.storage.directory import NodeIdentity
-from kingbus.storage.log import RaftLogStore
-from kingbus.storage.packing import SegmentPacker
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.cluster.storage.at_rest import LogEncodingSettings, LogEncryptionKey
+from kingbus.cluster.storage.directory import NodeIdentity
+from kingbus.cluster.storage.log import RaftLogStore
+from kingbus.cluster.storage.packing import SegmentPacker
+from kingbus.relay.state.command import head_bytes
 from scripts.benchmark.committed_logs import SETTLE_SECONDS_MAX, wait_settled
 from scripts.benchmark.large_row import SEMI_SYNC
 from scripts.benchmark.runs import say

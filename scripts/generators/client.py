@@ -18,7 +18,7 @@ from tests.support.admin.api_client import openapi_document
 ROOT = environment.ROOT
 Schema = dict[str, Any]
 
-TYPES = "kingbus/api_types.pyi"
+TYPES = "kingbus/base/api_types.pyi"
 ROUTES = "kingbus/admin/api/client_routes.py"
 
 ADDED_SINCE_LAST_RELEASE = {
@@ -47,7 +47,7 @@ ROUTES_HEAD = '''\
 from collections.abc import Callable
 from typing import Any
 
-from kingbus import api_types
+from kingbus.base import api_types
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX, BaseClient, with_channel, with_query
 
 

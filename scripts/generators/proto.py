@@ -1,4 +1,4 @@
-"""Generate the modules of kingbus/pb from its .proto files; --check only compares them."""
+"""Generate the modules of kingbus/base/pb from its .proto files; --check only compares them."""
 
 import argparse
 import filecmp
@@ -11,7 +11,7 @@ from pathlib import Path
 from scripts.runner import environment
 
 ROOT = environment.ROOT
-PB = ROOT / "kingbus" / "pb"
+PB = ROOT / "kingbus" / "base" / "pb"
 
 
 def generate(target: Path) -> None:
@@ -45,8 +45,8 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
         return 0
     with tempfile.TemporaryDirectory() as scratch:
         generate(Path(scratch))
-        fresh = sorted((Path(scratch) / "kingbus" / "pb").iterdir())
+        fresh = sorted((Path(scratch) / "kingbus" / "base" / "pb").iterdir())
         stale = [p.name for p in fresh if not (PB / p.name).exists() or not filecmp.cmp(p, PB / p.name, shallow=False)]
     for name in stale:
-        print(f"kingbus/pb/{name} differs from its .proto file: run scripts/gen proto")
+        print(f"kingbus/base/pb/{name} differs from its .proto file: run scripts/gen proto")
     return 1 if stale else 0

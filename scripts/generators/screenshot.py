@@ -12,8 +12,8 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from kingbus import log
-from kingbus.procedures.setup.folder.site import Site
+from kingbus.base import log
+from kingbus.setup.folder.site import Site
 from kingbus.version import RELEASE
 from scripts.runner import environment
 from tests.support import installations

@@ -23,12 +23,17 @@ from typing import Any
 
 import httpx
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.inputs.passwords import SOURCE_PASSWORD_BYTES_MAX
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.storage.files import LocalFileSystem, open_descriptor
-from kingbus.storage.layout import ARCHIVE_RECORD_FILE, CONFIG_TIME_FILE, PROVEN_TIME_FILE, REPLICA_POSITIONS_FILE
-from kingbus.storage.segment import SegmentHeader, read_segment_header
+from kingbus.base.inputs.passwords import SOURCE_PASSWORD_BYTES_MAX
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.cluster.storage.files import LocalFileSystem, open_descriptor
+from kingbus.cluster.storage.layout import (
+    ARCHIVE_RECORD_FILE,
+    CONFIG_TIME_FILE,
+    PROVEN_TIME_FILE,
+    REPLICA_POSITIONS_FILE,
+)
+from kingbus.cluster.storage.segment import SegmentHeader, read_segment_header
+from kingbus.mysql.binlog.gtid import GtidSet
 from scripts.generators.released import clean_commit, git
 from scripts.runner import environment
 from tests.drills.guard.earlier_sites import export

@@ -1,6 +1,6 @@
 """The table of decisions in source-decision.md; the rest of that page is written by hand."""
 
-from kingbus.source.choice.codes import SourceDecisionCode
+from kingbus.relay.source.choice.codes import SourceDecisionCode
 from scripts.reference.markdown import line, table, with_generated
 
 _CHAPTERS = {

@@ -8,7 +8,7 @@ from typing import Literal, get_args, get_origin
 from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
-from kingbus.config import Config
+from kingbus.daemon.config import Config
 from scripts.reference.markdown import code, line, table
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "conf" / "kingbus.yaml"

@@ -1,6 +1,6 @@
 # Alert rules on other metrics than `kingbus_problem`: for what no node can report, and for members
 # of released versions, which lack that metric. scripts/gen docs joins them with the alerts of the same
-# name in kingbus/problems.py, which has their `for`. `fires` is for the manual. While `not_with`
+# name in kingbus/base/problems.py, which has their `for`. `fires` is for the manual. While `not_with`
 # has a result, another alert says the same as this one's problems.
 
 KingbusNoLeader:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from prometheus_client.metrics import MetricWrapperBase
 
-from kingbus import metrics
+from kingbus.base import metrics
 from scripts.reference.markdown import code, line, table
 
 

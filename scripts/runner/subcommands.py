@@ -57,7 +57,7 @@ def run(
     chooser.add_argument("name", metavar="NAME", choices=modules(command), help="see below")
     name = chooser.parse_args(words[:1]).name
     environment.enter()
-    from kingbus.net.tls_failures import isolate_tls_failures  # only now is Python the right one
+    from kingbus.base.net.tls_failures import isolate_tls_failures  # only now is Python the right one
 
     isolate_tls_failures()
     module = importlib.import_module(import_name(modules(command)[name]))

@@ -16,23 +16,28 @@ from typing import Any
 
 import trio
 
+from kingbus.cluster.storage.at_rest import (
+    PLAIN_LOG_ENCODING,
+    LogEncodingSettings,
+    LogEncryptionKey,
+    LogEncryptionKeyring,
+)
+from kingbus.cluster.storage.copy.donor import FileCopyDonor
+from kingbus.cluster.storage.copy.errors import DamagedCopyError, StaleCopyManifestError
+from kingbus.cluster.storage.copy.install import free_space_for_copy, install_copied_files
+from kingbus.cluster.storage.copy.staging import Staging
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.errors import StorageError
+from kingbus.cluster.storage.log import RaftLogStore
+from kingbus.cluster.storage.packing import SegmentPacker
+from kingbus.cluster.storage.repair import repair_stopped_node_log
+from kingbus.cluster.storage.snapshot_files import write_log_start_snapshot_file
+from kingbus.cluster.storage.state_store import StateStore
+from kingbus.cluster.storage.verify import verify_raft_log_records
 from kingbus.raft.types import Entry, HardState
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.relay.snapshots import RelaySnapshots
-from kingbus.state.command import head_bytes
-from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, LogEncodingSettings, LogEncryptionKey, LogEncryptionKeyring
-from kingbus.storage.copy.donor import FileCopyDonor
-from kingbus.storage.copy.errors import DamagedCopyError, StaleCopyManifestError
-from kingbus.storage.copy.install import free_space_for_copy, install_copied_files
-from kingbus.storage.copy.staging import Staging
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.errors import StorageError
-from kingbus.storage.log import RaftLogStore
-from kingbus.storage.packing import SegmentPacker
-from kingbus.storage.repair import repair_stopped_node_log
-from kingbus.storage.snapshot_files import write_log_start_snapshot_file
-from kingbus.storage.state_store import StateStore
-from kingbus.storage.verify import verify_raft_log_records
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.log.snapshots import RelaySnapshots
+from kingbus.relay.state.command import head_bytes
 from tests.damage.crashing_files import CrashingFiles
 from tests.damage.history import Apply, Cut, History, Step, Write
 from tests.damage.member import BLOCK_BYTES, IDENTITY, Machine, Promised, Verdict, live, look, open_log

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from kingbus.storage.files import Buffer, LocalFileSystem
+from kingbus.cluster.storage.files import Buffer, LocalFileSystem
 from tests.damage.places import SECTOR
 from tests.support.storage.simulated_disk import PowerLostError
 

@@ -8,9 +8,9 @@ source are to be served; it is computed from the source's files and not by the r
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-from kingbus.pb.command_pb2 import Command, Purge
+from kingbus.base.pb.command_pb2 import Command, Purge
 from kingbus.raft.types import Entry, EntryType, HardState
-from kingbus.state.command import encode_command
+from kingbus.relay.state.command import encode_command
 from tests.support.relay_logs import (
     UUID_A,
     BinlogFile,

@@ -15,20 +15,20 @@ from typing import Any
 
 import trio
 
-from kingbus.errors import KingbusError
-from kingbus.membership.cluster import Cluster
-from kingbus.node.bootstrap import BootstrapConfig, RestartDecision, decide_start_mode
-from kingbus.node.core import initial_hard_state
+from kingbus.base.errors import KingbusError
+from kingbus.base.membership.cluster import Cluster
+from kingbus.cluster.node.bootstrap import BootstrapConfig, RestartDecision, decide_start_mode
+from kingbus.cluster.node.core import initial_hard_state
+from kingbus.cluster.storage.at_rest import PLAIN_LOG_ENCODING
+from kingbus.cluster.storage.directory import DataDirectory, NodeIdentity
+from kingbus.cluster.storage.files import FileSystem, LocalFileSystem
+from kingbus.cluster.storage.log import RaftLogStore, RaftLogWriteRequest
+from kingbus.cluster.storage.packing import SegmentPacker
+from kingbus.cluster.storage.snapshot_files import resume_snapshot_install, seed_empty_database_from_snapshot
+from kingbus.cluster.storage.state_store import StateStore
 from kingbus.raft.types import HardState
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.command import head_bytes
-from kingbus.storage.at_rest import PLAIN_LOG_ENCODING
-from kingbus.storage.directory import DataDirectory, NodeIdentity
-from kingbus.storage.files import FileSystem, LocalFileSystem
-from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
-from kingbus.storage.packing import SegmentPacker
-from kingbus.storage.snapshot_files import resume_snapshot_install, seed_empty_database_from_snapshot
-from kingbus.storage.state_store import StateStore
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.command import head_bytes
 from tests.damage.history import Apply, Cut, History, Idle, Pack, Write
 from tests.simulation.nodes.disks import VolatileDatabase, VolatileImage
 from tests.support.relay_node import RELAY_ID, Applied, RelayNode, Replica, by_position, run_inline

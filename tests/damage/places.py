@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.record import RECORD_HEADER_BYTES, RecordKind
-from kingbus.storage.replay import SegmentScanner
-from kingbus.storage.segment import parse_segment_sequence_number, read_segment_footer, read_segment_header
+from kingbus.cluster.storage.files import LocalFileSystem
+from kingbus.cluster.storage.record import RECORD_HEADER_BYTES, RecordKind
+from kingbus.cluster.storage.replay import SegmentScanner
+from kingbus.cluster.storage.segment import parse_segment_sequence_number, read_segment_footer, read_segment_header
 
 SECTOR = 512
 

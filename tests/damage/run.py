@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from kingbus.storage.errors import StorageError
+from kingbus.cluster.storage.errors import StorageError
 from tests.damage.history import History, made
 from tests.damage.member import Machine, Promised, Verdict, VolatileMachine, live, look
 from tests.damage.places import copy, damages

@@ -8,19 +8,19 @@ from pathlib import Path
 
 import pytest
 
+from kingbus.cluster.storage.at_rest import PLAIN_LOG_ENCODING
+from kingbus.cluster.storage.copy.errors import DamagedCopyError, StaleCopyManifestError, UnusableDonorError
+from kingbus.cluster.storage.copy.install import install_copied_files
+from kingbus.cluster.storage.copy.offer import CopyManifest, OfferedDatabaseFile
+from kingbus.cluster.storage.copy.staging import Staging
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.errors import CorruptRecordError, DamagedDatabaseError
+from kingbus.cluster.storage.live_repair import repair_segment_from_peer
+from kingbus.cluster.storage.log import RaftLogWriteRequest
+from kingbus.cluster.storage.repair import repair_stopped_node_log
+from kingbus.cluster.storage.state_store import StateDatabaseWrite
+from kingbus.cluster.storage.verify import verify_raft_log_records
 from kingbus.raft.types import Entry, HardState
-from kingbus.storage.at_rest import PLAIN_LOG_ENCODING
-from kingbus.storage.copy.errors import DamagedCopyError, StaleCopyManifestError, UnusableDonorError
-from kingbus.storage.copy.install import install_copied_files
-from kingbus.storage.copy.offer import CopyManifest, OfferedDatabaseFile
-from kingbus.storage.copy.staging import Staging
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.errors import CorruptRecordError, DamagedDatabaseError
-from kingbus.storage.live_repair import repair_segment_from_peer
-from kingbus.storage.log import RaftLogWriteRequest
-from kingbus.storage.repair import repair_stopped_node_log
-from kingbus.storage.state_store import StateDatabaseWrite
-from kingbus.storage.verify import verify_raft_log_records
 from tests.damage.copying import CHUNK_BYTES, FORMS, TRIALS, Members, Running, after_reads, fetch, running
 from tests.damage.history import made
 from tests.damage.member import IDENTITY, Machine

@@ -11,23 +11,20 @@ from functools import lru_cache
 from typing import Any
 
 from kingbus.admin.common.views import describe_problems
-from kingbus.admin.failover.obstacle_advice import list_obstacle_problems
-from kingbus.admin.failover.readiness import describe_readiness
-from kingbus.admin.failover.suspect_advice import Completeness, possible_row_loss_problem
-from kingbus.health.checks import sources
-from kingbus.health.checks.finding import build_finding, sort_by_severity
-from kingbus.health.next_step import Plan
-from kingbus.health.subjects import CLUSTER_SUBJECT
-from kingbus.problems import Problem
-from kingbus.source.monitor.demotion import build_demotion_problem, name_reopening_obstacle
-from kingbus.source.monitor.safety import known_loss
-from kingbus.source.status import _iter_raft_recorded_problems
-from kingbus.state.failover_obstacles import (
-    END_MAINTENANCE_COMMAND,
-    FailoverObstacle,
-)
-from kingbus.state.promotion import get_unfinished_promotion
-from kingbus.state.suspects import ROW_MISMATCH_REASON_PREFIX
+from kingbus.admin.health.checks import sources
+from kingbus.admin.health.checks.finding import build_finding, sort_by_severity
+from kingbus.admin.health.next_step import Plan
+from kingbus.admin.health.subjects import CLUSTER_SUBJECT
+from kingbus.base.problems import Problem
+from kingbus.failover.node.obstacle_advice import list_obstacle_problems
+from kingbus.failover.node.readiness import describe_readiness
+from kingbus.failover.node.suspect_advice import Completeness, possible_row_loss_problem
+from kingbus.relay.source.monitor.demotion import build_demotion_problem, name_reopening_obstacle
+from kingbus.relay.source.monitor.safety import known_loss
+from kingbus.relay.source.status import _iter_raft_recorded_problems
+from kingbus.relay.state.failover_obstacles import END_MAINTENANCE_COMMAND, FailoverObstacle
+from kingbus.relay.state.promotion import get_unfinished_promotion
+from kingbus.relay.state.suspects import ROW_MISMATCH_REASON_PREFIX
 from tests.failover_search import faults, mysql, promotions, readiness, relay
 from tests.failover_search.world import ADDRESSES, EARLIER_START, OPERATOR, RELAY, SERVERS, Step, World
 

@@ -7,11 +7,11 @@ from dataclasses import replace
 from functools import cache
 from typing import Final
 
-from kingbus.pb.command_pb2 import SourceChoice
-from kingbus.procedures.guard.witness import STUCK_SECONDS, CommitSafety, SemiSyncEvidence
-from kingbus.servers.semi_sync import SemiSyncState, find_unacknowledged_commits_problem
-from kingbus.source.monitor import safety
-from kingbus.state.instances import record_source_writable
+from kingbus.base.pb.command_pb2 import SourceChoice
+from kingbus.failover.guard.witness import STUCK_SECONDS, CommitSafety, SemiSyncEvidence
+from kingbus.mysql.servers.semi_sync import SemiSyncState, find_unacknowledged_commits_problem
+from kingbus.relay.source.monitor import safety
+from kingbus.relay.state.instances import record_source_writable
 from tests.failover_search import mysql, relay
 from tests.failover_search.world import (
     EVERYBODY,

@@ -9,8 +9,8 @@ from dataclasses import replace
 from operator import attrgetter
 from typing import Final
 
-from kingbus.procedures.guard.witness import SemiSyncEvidence
-from kingbus.state.promotion import get_unfinished_promotion
+from kingbus.failover.guard.witness import SemiSyncEvidence
+from kingbus.relay.state.promotion import get_unfinished_promotion
 from tests.failover_search import background, mysql, operators, promotions, relay, sightings
 from tests.failover_search.world import (
     ADDRESSES,

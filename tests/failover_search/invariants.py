@@ -5,8 +5,8 @@ To add an invariant, write such a function and list it at the end of this file, 
 
 from typing import Final
 
-from kingbus.state.instances import ROLE_FORMER_SOURCE
-from kingbus.state.promotion import PROMOTION_CALLING_OFF, get_unfinished_promotion
+from kingbus.relay.state.instances import ROLE_FORMER_SOURCE
+from kingbus.relay.state.promotion import PROMOTION_CALLING_OFF, get_unfinished_promotion
 from tests.failover_search import background, guards, mysql, relay, sightings
 from tests.failover_search.world import LEAVING, RELAY, SERVERS, THIS_START, Server, World
 

@@ -21,10 +21,10 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final
 
-from kingbus.pb.command_pb2 import SourceChoice
-from kingbus.procedures.shared import statements
-from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
-from kingbus.state.instances import ROLE_REPLICA, ROLE_SOURCE
+from kingbus.base.pb.command_pb2 import SourceChoice
+from kingbus.failover.shared import statements
+from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
+from kingbus.relay.state.instances import ROLE_REPLICA, ROLE_SOURCE
 from tests.failover_search import (
     advice,
     background,

@@ -15,9 +15,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
-from kingbus.procedures.guard import rule
-from kingbus.procedures.guard.witness import CommitSafety, SemiSyncEvidence
-from kingbus.state import instances, suspects
+from kingbus.failover.guard import rule
+from kingbus.failover.guard.witness import CommitSafety, SemiSyncEvidence
+from kingbus.relay.state import instances, suspects
 from tests.failover_search.search import Search, Violation
 from tests.failover_search.world import REAL_RULES, Rules, Scenario, note_sighting
 

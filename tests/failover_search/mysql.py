@@ -6,14 +6,14 @@ from dataclasses import replace
 from functools import cache
 from typing import Any, Final, NamedTuple
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.shared import relay_users, statements
-from kingbus.servers.dialect import ReplicationSqlDialect
-from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.servers.privileges import Grants
-from kingbus.servers.replica_status import NO_THREAD_ERROR, ReplicaStatus, ReplicationThreadError
-from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS, SemiSyncState
-from kingbus.state.identity import derive_server_identity
+from kingbus.failover.shared import relay_users, statements
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.servers.dialect import ReplicationSqlDialect
+from kingbus.mysql.servers.facts import DatabaseServerFacts
+from kingbus.mysql.servers.identity import derive_server_identity
+from kingbus.mysql.servers.privileges import Grants
+from kingbus.mysql.servers.replica_status import NO_THREAD_ERROR, ReplicaStatus, ReplicationThreadError
+from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS, SemiSyncState
 from tests.failover_search.world import (
     ADDRESSES,
     EARLIER_START,

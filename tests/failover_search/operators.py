@@ -2,10 +2,10 @@
 
 from collections.abc import Iterator
 
-from kingbus.procedures.shared import statements
-from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
-from kingbus.source.monitor.safety import note_unsafe
-from kingbus.state.instances import ROLE_FORMER_SOURCE
+from kingbus.failover.shared import statements
+from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
+from kingbus.relay.source.monitor.safety import note_unsafe
+from kingbus.relay.state.instances import ROLE_FORMER_SOURCE
 from tests.failover_search import background, guards, mysql, promotions, relay, sightings
 from tests.failover_search.world import NAMES, OPERATOR, THIS_START, Step, World
 

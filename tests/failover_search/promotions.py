@@ -7,17 +7,17 @@ from typing import Any
 
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError
-from kingbus.admin.failover import promotion_record
-from kingbus.procedures.promotion.observations import (
+from kingbus.failover.node import promotion_record
+from kingbus.failover.promotion.observations import (
     PromotionObservations,
     PromotionStepKind,
     semi_sync_settings_for_candidate,
 )
-from kingbus.procedures.shared import read_only, statements
-from kingbus.procedures.shared.observations import OldSourceReachability, SettingsBeforeFence
-from kingbus.state.choice import REASON_FAILOVER, build_record_for_new_source
-from kingbus.state.instances import record_roles_after_source_change
-from kingbus.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLED_OFF, PROMOTION_CALLING_OFF, PROMOTION_DONE
+from kingbus.failover.shared import read_only, statements
+from kingbus.failover.shared.observations import OldSourceReachability, SettingsBeforeFence
+from kingbus.relay.state.choice import REASON_FAILOVER, build_record_for_new_source
+from kingbus.relay.state.instances import record_roles_after_source_change
+from kingbus.relay.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLED_OFF, PROMOTION_CALLING_OFF, PROMOTION_DONE
 from tests.failover_search import background, mysql, relay, scenes, sightings
 from tests.failover_search.world import ADDRESSES, NAMES, NOW, OPERATOR, RELAY, Run, World
 

@@ -2,9 +2,9 @@
 
 from collections.abc import Iterator
 
-from kingbus.procedures.guard.witness import SemiSyncEvidence
-from kingbus.state.instances import ROLE_SEEDING
-from kingbus.state.promotion import PROMOTION_SOURCE_SWITCHED
+from kingbus.failover.guard.witness import SemiSyncEvidence
+from kingbus.relay.state.instances import ROLE_SEEDING
+from kingbus.relay.state.promotion import PROMOTION_SOURCE_SWITCHED
 from tests.failover_search import background, faults, mysql, promotions, relay
 from tests.failover_search.world import NAMES, OPERATOR, SERVERS, Step, World
 

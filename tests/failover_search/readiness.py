@@ -8,10 +8,10 @@ from functools import cache
 from typing import Final
 
 from kingbus.admin.api.schema import GuardReport
-from kingbus.admin.failover.readiness import SourceContact, combine_reports
-from kingbus.procedures.guard.readiness import Login
-from kingbus.state.failover_obstacles import FailoverObstacle, describe_obstacle, read_obstacle
-from kingbus.state.promotion import get_unfinished_promotion
+from kingbus.failover.guard.readiness import Login
+from kingbus.failover.node.readiness import SourceContact, combine_reports
+from kingbus.relay.state.failover_obstacles import FailoverObstacle, describe_obstacle, read_obstacle
+from kingbus.relay.state.promotion import get_unfinished_promotion
 from tests.failover_search import background, faults, guards, model, mysql, relay, sightings
 from tests.failover_search.world import ADDRESSES, SERVERS, World
 

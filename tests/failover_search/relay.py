@@ -6,19 +6,19 @@ from functools import cache
 from typing import Any, Final, NamedTuple
 
 from kingbus.admin.common import views
-from kingbus.admin.failover.reach import SOURCE_LACKS_TRANSACTIONS_REASON
-from kingbus.pb.command_pb2 import Promotion, SourceChoice, SourceConfig
-from kingbus.procedures.shared.observations import PromotionRecord, RelayState
-from kingbus.procedures.shared.record import parse_promotion_record
-from kingbus.procedures.shared.relay import relay_state
-from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.source.choice.fitness import PromotionAssessment, PromotionVerdict
-from kingbus.source.monitor import safety
-from kingbus.state import instances
-from kingbus.state.choice import primary_evidence, update_source_for_new_config
-from kingbus.state.failover_obstacles import PAUSE_OBSTACLE, describe_obstacle
-from kingbus.state.instances import DatabaseInstance
-from kingbus.state.promotion import OPEN, PROMOTION_DONE, get_last_failover_time
+from kingbus.base.pb.command_pb2 import Promotion, SourceChoice, SourceConfig
+from kingbus.failover.node.reach import SOURCE_LACKS_TRANSACTIONS_REASON
+from kingbus.failover.shared.observations import PromotionRecord, RelayState
+from kingbus.failover.shared.record import parse_promotion_record
+from kingbus.failover.shared.relay import relay_state
+from kingbus.mysql.servers.facts import DatabaseServerFacts
+from kingbus.relay.source.choice.fitness import PromotionAssessment, PromotionVerdict
+from kingbus.relay.source.monitor import safety
+from kingbus.relay.state import instances
+from kingbus.relay.state.choice import primary_evidence, update_source_for_new_config
+from kingbus.relay.state.failover_obstacles import PAUSE_OBSTACLE, describe_obstacle
+from kingbus.relay.state.instances import DatabaseInstance
+from kingbus.relay.state.promotion import OPEN, PROMOTION_DONE, get_last_failover_time
 from tests.failover_search import mysql
 from tests.failover_search.world import (
     ADDRESSES,

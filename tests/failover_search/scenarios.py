@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Final
 
-from kingbus.health.next_step import choose_next_step
+from kingbus.admin.health.next_step import choose_next_step
 from tests.failover_search import advice, channels, faults, invariants, rare_faults, sightings, stalls, stuck
 from tests.failover_search.mysql import SEMI_SYNC, SHORT_TIMEOUT
 from tests.failover_search.world import Scenario

@@ -4,15 +4,15 @@ from dataclasses import replace
 from functools import cache
 from typing import NamedTuple
 
-from kingbus.procedures.promotion.observations import (
+from kingbus.failover.promotion.observations import (
     PromotionObservations,
     PromotionStepKind,
     has_old_source_lost_its_data,
     may_have_lacked_semi_sync,
 )
-from kingbus.procedures.promotion.steps import next_promotion_step
-from kingbus.procedures.shared.observations import OldSourceReachability, OldSourceState, PromotionError
-from kingbus.state.promotion import OPEN, PROMOTION_SOURCE_SWITCHED
+from kingbus.failover.promotion.steps import next_promotion_step
+from kingbus.failover.shared.observations import OldSourceReachability, OldSourceState, PromotionError
+from kingbus.relay.state.promotion import OPEN, PROMOTION_SOURCE_SWITCHED
 from tests.failover_search import mysql, relay
 from tests.failover_search.world import ADDRESSES, Run
 

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import cache
 
-from kingbus.admin.failover.suspect_advice import Completeness, possible_row_loss_problem
-from kingbus.pb.command_pb2 import SourceChoice
-from kingbus.procedures.shared.sightings import build_server_observation
-from kingbus.state import suspects
-from kingbus.texts import format_source_reseeded_command
+from kingbus.base.pb.command_pb2 import SourceChoice
+from kingbus.base.texts import format_source_reseeded_command
+from kingbus.failover.node.suspect_advice import Completeness, possible_row_loss_problem
+from kingbus.failover.shared.sightings import build_server_observation
+from kingbus.relay.state import suspects
 from tests.failover_search import mysql, relay
 from tests.failover_search.world import EARLIER_START, NAMES, OTHER_START, OURS, SERVERS, Rules, Step, World
 

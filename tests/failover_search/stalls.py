@@ -5,7 +5,7 @@ A guard stalls at any step, also in a promotion and with an answer of the leader
 
 from collections.abc import Iterator
 
-from kingbus.procedures.guard.witness import CommitSafety
+from kingbus.failover.guard.witness import CommitSafety
 from tests.failover_search import background, faults, relay
 from tests.failover_search.world import NOW, Stall, Step, World, agent_name
 

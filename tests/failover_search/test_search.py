@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.health.next_step import Plan
-from kingbus.procedures.guard import rule
+from kingbus.admin.health.next_step import Plan
+from kingbus.failover.guard import rule
 from tests.failover_search.mutants import about_stalls, about_suspects, mutants
 from tests.failover_search.scenarios import SCENARIOS
 from tests.failover_search.search import Search

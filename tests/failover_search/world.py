@@ -4,14 +4,14 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, Self
 
-from kingbus.health.next_step import Plan
-from kingbus.pb.command_pb2 import SourceChoice
-from kingbus.procedures.guard import readiness, rule
-from kingbus.procedures.guard.witness import CommitSafety, SemiSyncEvidence
-from kingbus.procedures.promotion.observations import PromotionStepKind
-from kingbus.procedures.shared.observations import PromotionRecord
-from kingbus.state import instances, suspects
-from kingbus.state.failover_obstacles import FailoverObstacle
+from kingbus.admin.health.next_step import Plan
+from kingbus.base.pb.command_pb2 import SourceChoice
+from kingbus.failover.guard import readiness, rule
+from kingbus.failover.guard.witness import CommitSafety, SemiSyncEvidence
+from kingbus.failover.promotion.observations import PromotionStepKind
+from kingbus.failover.shared.observations import PromotionRecord
+from kingbus.relay.state import instances, suspects
+from kingbus.relay.state.failover_obstacles import FailoverObstacle
 
 ADDRESSES: Final = ("db1:3306", "db2:3306", "db3:3306")
 NAMES: Final = ("db1", "db2", "db3")

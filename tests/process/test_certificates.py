@@ -13,10 +13,10 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from kingbus.base.security.authority import ClusterCertificateAuthority, public_key_fingerprint
+from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.cli.main import run_cli_command
 from kingbus.daemon.tls.certificates import NodeCertificateManager
-from kingbus.security.authority import ClusterCertificateAuthority, public_key_fingerprint
-from kingbus.security.secrets import ClusterKeyring
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.issued import AUTHORITY, EXPIRED, authority_file, issue, issue_to_client
 from tests.support.waiting import wait_for

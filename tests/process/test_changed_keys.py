@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from kingbus.security.authority import TRUSTED_FUTURE_CA_GENERATIONS
-from kingbus.security.secrets import ClusterKeyring
+from kingbus.base.security.authority import TRUSTED_FUTURE_CA_GENERATIONS
+from kingbus.base.security.secrets import ClusterKeyring
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.waiting import wait_for
 

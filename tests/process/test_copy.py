@@ -7,9 +7,9 @@ from pathlib import Path
 import httpx
 from rocksdict import Options, Rdict
 
+from kingbus.cluster.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.daemon.copy.choice import ENTRIES_BEHIND_FOR_FILE_COPY_MIN
 from kingbus.raft.types import Entry, EntryType
-from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.processes import Program
 from tests.support.proxy import Proxy
@@ -19,7 +19,7 @@ SMALL = {"reserve-data-size": "64MB", "segment-size": "4MB"}
 SLOW_DISK = """
 import os, runpy, sys, time
 from kingbus.daemon.copy.download import Download
-from kingbus.storage.copy.staging import Staging
+from kingbus.cluster.storage.copy.staging import Staging
 
 hold, write, init = sys.argv[1], Staging.write, Download.__init__
 

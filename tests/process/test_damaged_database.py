@@ -4,7 +4,7 @@ from pathlib import Path
 
 import httpx
 
-from kingbus.storage.log import RaftLogStore
+from kingbus.cluster.storage.log import RaftLogStore
 from tests.support.cluster import KingbusNode
 from tests.support.waiting import wait_for
 

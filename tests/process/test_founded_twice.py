@@ -3,7 +3,7 @@
 import shutil
 from pathlib import Path
 
-from kingbus.security.secrets import ClusterKeyring
+from kingbus.base.security.secrets import ClusterKeyring
 from tests.support.cluster import KingbusCluster, KingbusNode, run_kingbus
 from tests.support.doctor import found
 from tests.support.waiting import wait_for

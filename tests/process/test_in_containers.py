@@ -12,13 +12,13 @@ from pathlib import Path
 import httpx
 import pytest
 
+from kingbus.base.errors import KingbusError
+from kingbus.base.security.authority import ClusterCertificateAuthority
+from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.cluster_identity import fetch_cluster_identity
-from kingbus.errors import KingbusError
-from kingbus.security.authority import ClusterCertificateAuthority
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.storage.errors import DirectoryInUseError
-from kingbus.storage.pause import pause_node
+from kingbus.cluster.storage.errors import DirectoryInUseError
+from kingbus.cluster.storage.pause import pause_node
 from tests.support import processes, skips
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.installations import REPOSITORY

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.state_store import StateStore
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.state_store import StateStore
 from tests.support.cluster import KingbusCluster, KingbusNode, run_kingbus
 from tests.support.scenes.joins import SMALL, member_names, refused
 from tests.support.waiting import wait_for

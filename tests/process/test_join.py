@@ -14,7 +14,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from kingbus.security.secrets import ClusterKeyring
+from kingbus.base.security.secrets import ClusterKeyring
 from tests.support.cluster import KingbusCluster, KingbusNode, run_kingbus
 from tests.support.installations import REPOSITORY
 from tests.support.processes import free_port

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import httpx
 
-from kingbus.security.secrets import ClusterKeyring
+from kingbus.base.security.secrets import ClusterKeyring
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.waiting import wait_for
 

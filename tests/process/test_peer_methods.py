@@ -8,30 +8,30 @@ from pathlib import Path
 import pytest
 
 import kingbus
-from kingbus.admin.failover import reach
 from kingbus.admin.files import member_storage
 from kingbus.admin.journal import repairs
 from kingbus.admin.keys import cluster_key
 from kingbus.admin.members import join_tokens, listed_nodes, stopping
 from kingbus.admin.service import forwarding
 from kingbus.admin.status import backlogs, cluster_status, history
-from kingbus.archive import reads, refetch, sharing
+from kingbus.archive.node import reads, refetch, sharing
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.security.authority import (
+    MEMBER_ORGANIZATIONAL_UNIT,
+    ClusterCertificateAuthority,
+    MemberCertificateIdentity,
+)
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.cluster.node.discovery import CLUSTER_INFO_RPC_METHOD, HEALTH_RPC_METHOD, fetch_cluster_info
 from kingbus.daemon import authentication, duties, peer_entries
 from kingbus.daemon.comparison import comparer
 from kingbus.daemon.configured import file_offers
 from kingbus.daemon.copy import calls
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
-from kingbus.membership.cluster import Cluster
-from kingbus.node.discovery import CLUSTER_INFO_RPC_METHOD, HEALTH_RPC_METHOD, fetch_cluster_info
-from kingbus.replicas.nodes import neighbours
-from kingbus.retention import replica_tracker
-from kingbus.security.authority import (
-    MEMBER_ORGANIZATIONAL_UNIT,
-    ClusterCertificateAuthority,
-    MemberCertificateIdentity,
-)
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX
+from kingbus.failover.node import reach
+from kingbus.relay.replicas.nodes import neighbours
+from kingbus.relay.retention import replica_tracker
+from kingbus.relay.state.command import COMMAND_FORMAT_VERSION_MAX
 from kingbus.transport.call import CallReply, call_url
 from kingbus.transport.errors import HelloRefusedError, PeerUnreachableError
 from kingbus.transport.tls import client_context

@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from kingbus.admin.keys.cluster_key import CLUSTER_KEY_RPC_METHOD
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.cluster.node.discovery import fetch_cluster_info
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
-from kingbus.node.discovery import fetch_cluster_info
-from kingbus.security.secrets import ClusterKeyring
 from kingbus.transport.call import call_url, stranger_hello
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.processes import free_port

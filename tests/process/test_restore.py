@@ -7,9 +7,9 @@ import httpx
 import pytest
 import trio
 
-from kingbus.config import ArchiveSection
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.daemon.config import ArchiveSection
 from kingbus.daemon.trial import TRIAL_RESTORE_WARNING_TEXT, record_restore_origin, starts_as_trial_restore
-from kingbus.storage.directory import DataDirectory
 from tests.support.archive.restore import archive_of
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.processes import free_port

@@ -14,7 +14,7 @@ from typing import Any
 import httpx
 import pytest
 
-from kingbus.security.secrets import ClusterKeyring
+from kingbus.base.security.secrets import ClusterKeyring
 from tests.support import processes
 from tests.support.cluster import KingbusNode
 from tests.support.installations import REPOSITORY

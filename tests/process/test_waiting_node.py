@@ -16,9 +16,9 @@ import httpx
 import pymysql
 import pytest
 
+from kingbus.base.security.authority import TrustedAuthorities
+from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.cli.common.any_member import ClusterConnection
-from kingbus.security.authority import TrustedAuthorities
-from kingbus.security.secrets import ClusterKeyring
 from tests.support.cluster import KingbusCluster, run_kingbus, use_https
 from tests.support.waiting import wait_for
 

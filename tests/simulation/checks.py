@@ -7,12 +7,12 @@ core's own counters are read only where they are the thing that is checked.
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from kingbus.binlog.gtid import GtidSet
+from kingbus.cluster.storage.log import RaftLogWriteRequest
+from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.raft.ready import Role
 from kingbus.raft.types import ConfState, Entry, EntryType, Message, MessageType, entries_size
-from kingbus.relay.served_rows import decode_cached_gtid_set
-from kingbus.state.command import decode_command
-from kingbus.storage.log import RaftLogWriteRequest
+from kingbus.relay.log.served_rows import decode_cached_gtid_set
+from kingbus.relay.state.command import decode_command
 
 if TYPE_CHECKING:
     from tests.simulation.host import Host

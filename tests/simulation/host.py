@@ -1,8 +1,8 @@
 """One node: the core, its two disks, the relay and the receiver, driven by the simulated clock.
 
-It does what `kingbus.node.raft_driver` does, in the same order, with everything that takes time made into an event of
-the world: ticks, writes, applies. Pure parts are the production code's own. With synchronous storage writes it does
-what the core's door asks for instead: write, send, apply, advance.
+It does what `kingbus.cluster.node.raft_driver` does, in the same order, with everything that takes time made into an
+event of the world: ticks, writes, applies. Pure parts are the production code's own. With synchronous storage writes it
+does what the core's door asks for instead: write, send, apply, advance.
 """
 
 import math
@@ -10,14 +10,15 @@ import random
 from collections import deque
 from typing import TYPE_CHECKING
 
-from kingbus.membership.cluster import Cluster
-from kingbus.node.changes import apply_conf_change_entry
-from kingbus.node.core import RaftStorageAdapter, initial_hard_state, to_raft_conf_state
-from kingbus.node.machine import CommittedEntryBatch
-from kingbus.node.proposals import PendingProposals, Proposal
-from kingbus.node.succession import EarlyElectionSchedule
-from kingbus.node.writes import combine_queued_writes
-from kingbus.pb import record_pb2
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.pb import record_pb2
+from kingbus.cluster.node.changes import apply_conf_change_entry
+from kingbus.cluster.node.core import RaftStorageAdapter, initial_hard_state, to_raft_conf_state
+from kingbus.cluster.node.machine import CommittedEntryBatch
+from kingbus.cluster.node.proposals import PendingProposals, Proposal
+from kingbus.cluster.node.succession import EarlyElectionSchedule
+from kingbus.cluster.node.writes import combine_queued_writes
+from kingbus.cluster.storage.log import RaftLogWriteRequest
 from kingbus.raft.config import RaftConfig
 from kingbus.raft.errors import ProposalDroppedError, RaftError
 from kingbus.raft.raft import CAMPAIGN_TRANSFER
@@ -36,9 +37,8 @@ from kingbus.raft.types import (
     Snapshot,
     decode_conf_change,
 )
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.command import decode_command
-from kingbus.storage.log import RaftLogWriteRequest
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.command import decode_command
 from tests.simulation.receiver import Receiver
 from tests.simulation.storage import DatabaseModel, LogModel, SnapshotData, Start
 from tests.support.relay_node import run_inline

@@ -9,22 +9,22 @@ import contextlib
 from collections import deque
 from typing import TYPE_CHECKING
 
-from kingbus.binlog.errors import (
+from kingbus.base.pb.command_pb2 import Command, ReceiverSession
+from kingbus.cluster.node.proposals import Proposal
+from kingbus.mysql.binlog.errors import (
     BinlogFileNameReusedError,
     BinlogFileNotOnSourceError,
     DuplicateReplicaIdError,
     ReplicationStreamEndedError,
     SourceStreamError,
 )
-from kingbus.binlog.ingest import BinlogStreamParser, IngestedBatch
-from kingbus.node.proposals import Proposal
-from kingbus.pb.command_pb2 import Command, ReceiverSession
+from kingbus.mysql.binlog.ingest import BinlogStreamParser, IngestedBatch
+from kingbus.mysql.servers.wire.commands import to_gtid_resume_point
 from kingbus.raft.errors import ProposalDroppedError
-from kingbus.servers.session_plan import plan_replication_session
-from kingbus.servers.wire.commands import to_gtid_resume_point
-from kingbus.source.choice.flavors import create_server_gtid_comparer
-from kingbus.source.choice.history import DivergenceKind, differing
-from kingbus.state.command import encode_command
+from kingbus.relay.source.choice.flavors import create_server_gtid_comparer
+from kingbus.relay.source.choice.history import DivergenceKind, differing
+from kingbus.relay.source.session_plan import plan_replication_session
+from kingbus.relay.state.command import encode_command
 from tests.simulation.source import Connection
 from tests.support.decisions import as_source
 

@@ -9,17 +9,17 @@ import random
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import HeartbeatEvent, RotateEvent
-from kingbus.binlog.header import FIRST_EVENT_POSITION, EventHeader
-from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.relay.served_batch import DecodedEventBatch
-from kingbus.relay.served_rows import IndexedBatchMetadata, clip_batch_to_visible_end
-from kingbus.replicas.dump.made_events import GeneratedEvent
-from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
-from kingbus.replicas.dump.session import DumpSession
-from kingbus.replicas.dump.start import DumpStartPosition
+from kingbus.base.pb.record_pb2 import FileRow
+from kingbus.mysql.binlog.event_types import EventType
+from kingbus.mysql.binlog.events import HeartbeatEvent, RotateEvent
+from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION, EventHeader
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.log.served_batch import DecodedEventBatch
+from kingbus.relay.log.served_rows import IndexedBatchMetadata, clip_batch_to_visible_end
+from kingbus.relay.replicas.dump.made_events import GeneratedEvent
+from kingbus.relay.replicas.dump.request import DumpRefusedError, DumpRequest
+from kingbus.relay.replicas.dump.session import DumpSession
+from kingbus.relay.replicas.dump.start import DumpStartPosition
 
 if TYPE_CHECKING:
     from tests.simulation.host import Host

@@ -6,7 +6,7 @@ the same phase.
 
 from collections.abc import Callable, Sequence
 
-from kingbus.errors import ConfigError
+from kingbus.base.errors import ConfigError
 from tests.simulation.layer import Again, Layer, SimulationError
 
 SHARES = (0.25, 0.5, 0.75)

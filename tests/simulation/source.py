@@ -10,11 +10,11 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from uuid import UUID
 
-from kingbus.binlog import artificial
-from kingbus.binlog.event_types import EventType
-from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.resume import ResumePoint
-from kingbus.servers.server_info import SourceInfo
+from kingbus.mysql.binlog import artificial
+from kingbus.mysql.binlog.event_types import EventType
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.resume import ResumePoint
+from kingbus.mysql.servers.server_info import SourceInfo
 from tests.support.events import MODERN, BinlogFile, Stored, frame, packets_of, query
 
 SOURCE_ID = 11

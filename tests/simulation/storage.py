@@ -10,14 +10,14 @@ import random
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from kingbus.membership.cluster import Cluster
-from kingbus.node.core import to_raft_conf_state
-from kingbus.pb.record_pb2 import FileRow, Members
-from kingbus.pb.record_pb2 import RelayState as StateRecord
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.pb.record_pb2 import FileRow, Members
+from kingbus.base.pb.record_pb2 import RelayState as StateRecord
+from kingbus.cluster.node.core import to_raft_conf_state
+from kingbus.cluster.storage.log import RaftLogWriteRequest
+from kingbus.cluster.storage.state_store import StateDatabaseWrite
 from kingbus.raft.storage import MemoryStorage
 from kingbus.raft.types import ConfState, Entry, HardState, Snapshot
-from kingbus.storage.log import RaftLogWriteRequest
-from kingbus.storage.state_store import StateDatabaseWrite
 from tests.support.relay_node import MemoryDatabase
 
 

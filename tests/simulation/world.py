@@ -14,11 +14,11 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
-from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
-from kingbus.membership.errors import MembershipError
-from kingbus.membership.member import Member
-from kingbus.node.changes import to_conf_change
-from kingbus.pb.command_pb2 import Command, MemberAttributes, Purge, SourceConfig
+from kingbus.base.membership.cluster import ChangeKind, Cluster, MemberChange
+from kingbus.base.membership.errors import MembershipError
+from kingbus.base.membership.member import Member
+from kingbus.base.pb.command_pb2 import Command, MemberAttributes, Purge, SourceConfig
+from kingbus.cluster.node.changes import to_conf_change
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.raft.ready import Role
 from kingbus.raft.types import (
@@ -30,7 +30,7 @@ from kingbus.raft.types import (
     Message,
     MessageType,
 )
-from kingbus.state.command import encode_command
+from kingbus.relay.state.command import encode_command
 from tests.simulation.checks import Checks
 from tests.simulation.host import TICK_MS, Crashed, Host
 from tests.simulation.options import FAULTS, Options

@@ -1,13 +1,14 @@
 """A relay in memory whose closed files go to an archive, and which serves from there."""
 
-from kingbus.archive import archived_file, chunks, file_upload, piece_writer, pieces
-from kingbus.archive.archiver import Archiver
-from kingbus.archive.catalogue import ArchivedFileCatalogue
-from kingbus.archive.dumper import ArchiveAwareBinlogDumper
-from kingbus.node.machine import ThreadRunner
-from kingbus.pb.command_pb2 import Command, Purge
-from kingbus.replicas.dump.dump import run_binlog_dump
-from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
+from kingbus.archive.files import archived_file, chunks, file_upload, pieces
+from kingbus.archive.files.catalogue import ArchivedFileCatalogue
+from kingbus.archive.node import piece_writer
+from kingbus.archive.node.archiver import Archiver
+from kingbus.archive.node.dumper import ArchiveAwareBinlogDumper
+from kingbus.base.pb.command_pb2 import Command, Purge
+from kingbus.cluster.node.machine import ThreadRunner
+from kingbus.relay.replicas.dump.dump import run_binlog_dump
+from kingbus.relay.replicas.dump.request import DumpRefusedError, DumpRequest
 from tests.support.memory_store import MemoryStore
 from tests.support.relay_node import RelayNode, Replica, run_inline
 

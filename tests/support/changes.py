@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from kingbus.binlog.artificial import build_event
+from kingbus.mysql.binlog.artificial import build_event
 from tests.support.relay_logs import GTID, QUERY, XID, BinlogFile
 
 TABLE_MAP, WRITE_ROWS, UPDATE_ROWS, DELETE_ROWS = 19, 30, 31, 32

@@ -1,7 +1,7 @@
 """A named channel of a relay node, with a receiver's hand on it."""
 
-from kingbus.pb.command_pb2 import Channel, Command, Purge
-from kingbus.state.command import encode_command
+from kingbus.base.pb.command_pb2 import Channel, Command, Purge
+from kingbus.relay.state.command import encode_command
 from tests.support.relay_node import RELAY_ID, RelayNode
 
 _OF_A_CHANNEL = ("event_batch", "receiver_session", "source_config", "server_config", "purge")

@@ -7,7 +7,7 @@ from typing import Any
 
 import yaml
 
-from kingbus import config
+from kingbus.daemon import config
 from tests.support import installations
 
 CHART = installations.REPOSITORY / "conf/helm/kingbus"

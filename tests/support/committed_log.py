@@ -14,19 +14,19 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from dataclasses import asdict, replace
 
-from kingbus.config.loading import load
-from kingbus.node.machine import CommittedEntryBatch
-from kingbus.pb.record_pb2 import BatchRow
+from kingbus.base.pb.record_pb2 import BatchRow
+from kingbus.cluster.node.machine import CommittedEntryBatch
+from kingbus.cluster.storage.directory import NodeIdentity
+from kingbus.cluster.storage.files import Buffer, LocalFileSystem, write_all_buffers
+from kingbus.cluster.storage.log import RaftLogStore, RaftLogWriteRequest
+from kingbus.cluster.storage.state_store import StateDatabaseWrite, StateStore
+from kingbus.daemon.config.loading import load
 from kingbus.raft.types import Entry, EntryType, HardState
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.batches import UNREAD_BYTES_MIN
-from kingbus.state.command import decode_command
-from kingbus.state.relay_state import RelayState
-from kingbus.state.retention import compute_rocksdb_disk_budget, limit_segment_size
-from kingbus.storage.directory import NodeIdentity
-from kingbus.storage.files import Buffer, LocalFileSystem, write_all_buffers
-from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
-from kingbus.storage.state_store import StateDatabaseWrite, StateStore
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.batches import UNREAD_BYTES_MIN
+from kingbus.relay.state.command import decode_command
+from kingbus.relay.state.relay_state import RelayState
+from kingbus.relay.state.retention import compute_rocksdb_disk_budget, limit_segment_size
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.installations import REPOSITORY
 from tests.support.servers import MySQLServer

@@ -1,7 +1,7 @@
 """A minimal configuration, and the problems of others."""
 
-from kingbus import config
-from kingbus.errors import ConfigError
+from kingbus.base.errors import ConfigError
+from kingbus.daemon import config
 
 MINIMAL = {"name": "n1", "peer-url": "http://127.0.0.1:5001", "data-dir": "/tmp/n1"}
 

@@ -1,10 +1,10 @@
 """Asks `source.choice.decision` about a server, with little to write."""
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
-from kingbus.servers.server_info import SourceInfo
-from kingbus.source.choice.decision import SourceDecision, decide_source_action
-from kingbus.source.choice.inputs import (
+from kingbus.base.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.servers.server_info import SourceInfo
+from kingbus.relay.source.choice.decision import SourceDecision, decide_source_action
+from kingbus.relay.source.choice.inputs import (
     CandidateServerReport,
     HistoryComparison,
     RelaySourceState,

@@ -12,17 +12,17 @@ from pathlib import Path
 
 import trio
 
-from kingbus.pb.record_pb2 import Members
+from kingbus.base.pb.record_pb2 import Members
+from kingbus.cluster.storage.at_rest import PLAIN_LOG_ENCODING, LogEncodingSettings
+from kingbus.cluster.storage.log import RaftLogStore, RaftLogWriteRequest
+from kingbus.cluster.storage.state_store import StateStore
 from kingbus.raft.types import ConfState, Entry, Snapshot
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.replicas.dump.dump import run_binlog_dump
-from kingbus.replicas.dump.request import DumpRefusedError, DumpRequest
-from kingbus.replicas.dump.shared_sender import CaughtUpReplicaSender
-from kingbus.replicas.server.context import BinlogDumpRunner
-from kingbus.replicas.wire.streams import ReplicaStreamWriter
-from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, LogEncodingSettings
-from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
-from kingbus.storage.state_store import StateStore
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.replicas.dump.dump import run_binlog_dump
+from kingbus.relay.replicas.dump.request import DumpRefusedError, DumpRequest
+from kingbus.relay.replicas.dump.shared_sender import CaughtUpReplicaSender
+from kingbus.relay.replicas.server.context import BinlogDumpRunner
+from kingbus.relay.replicas.wire.streams import ReplicaStreamWriter
 from tests.support.relay_logs import Cutter
 from tests.support.relay_node import RELAY_ID, Applied, RelayNode, Replica
 
@@ -98,7 +98,7 @@ class DiskNode(RelayNode):
 
     async def install(self, record) -> None:
         """Another state takes the place of everything, as that of a snapshot does."""
-        from kingbus.state.relay_state import RelayState
+        from kingbus.relay.state.relay_state import RelayState
 
         snapshot = Snapshot(index=record.index, term=1, conf_state=ConfState(voters=(1,)))
         self.machine.begin_snapshot_install()

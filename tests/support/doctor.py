@@ -2,8 +2,8 @@
 
 import time
 
+from kingbus.admin.health.checks.examination import find_problems
 from kingbus.cli.status import fetch_cluster_health_report
-from kingbus.health.checks.examination import find_problems
 from tests.support.cluster import KingbusNode
 
 

@@ -42,8 +42,8 @@ class Emulator:
 
     def open_store(self, prefix: str) -> Store:
         """A new store of kingbus for that location. This process must have `environment`."""
-        from kingbus.archive.azure import AzureStore
-        from kingbus.archive.gcs import GcsStore
+        from kingbus.archive.stores.azure import AzureStore
+        from kingbus.archive.stores.gcs import GcsStore
 
         kind = AzureStore if self.scheme == "azure" else GcsStore
         return kind(bucket=self.bucket, prefix=prefix, endpoint=self.endpoint)

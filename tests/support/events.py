@@ -7,10 +7,10 @@ and which transaction it belongs to.
 
 from dataclasses import dataclass
 
-from kingbus.binlog import artificial
-from kingbus.binlog.event_types import EventType
-from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FIRST_EVENT_POSITION
+from kingbus.mysql.binlog import artificial
+from kingbus.mysql.binlog.event_types import EventType
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
 
 MODERN = "9.7.4"
 OLD = "5.6.24-log"

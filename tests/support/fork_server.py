@@ -24,8 +24,8 @@ import kingbus
 from kingbus.__main__ import main as run
 from kingbus.cli.main import MODULE_BY_SUBCOMMAND, command_tree
 from kingbus.daemon.tls import peer_tls
-from kingbus.mysql import auth
-from kingbus.replicas.server import certificate
+from kingbus.mysql.protocol import auth
+from kingbus.relay.replicas.server import certificate
 from kingbus.transport import tls
 from tests.support import call_recorder
 from tests.support.forking import fork_on_request

@@ -9,9 +9,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from kingbus.base.security.authority import ADMIN_API_ROLE, ClusterCertificateAuthority, MemberCertificateIdentity
+from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.daemon.tls.admin_tls import to_subject_alt_name
-from kingbus.security.authority import ADMIN_API_ROLE, ClusterCertificateAuthority, MemberCertificateIdentity
-from kingbus.security.secrets import ClusterKeyring
 
 EXPIRED = timedelta(days=-200)
 NOT_YET_VALID = timedelta(days=10)

@@ -3,15 +3,15 @@
 from dataclasses import replace
 from pathlib import Path
 
-from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
-from kingbus.node.changes import apply_conf_change_entry, to_conf_change
-from kingbus.node.force_new_cluster import convert_to_new_cluster, examine
+from kingbus.base.membership.cluster import ChangeKind, Cluster, MemberChange
+from kingbus.cluster.node.changes import apply_conf_change_entry, to_conf_change
+from kingbus.cluster.node.force_new_cluster import convert_to_new_cluster, examine
+from kingbus.cluster.storage.at_rest import PLAIN_LOG_ENCODING, LogEncryptionKeyring
+from kingbus.cluster.storage.directory import DataDirectory, NodeIdentity
+from kingbus.cluster.storage.files import LocalFileSystem
+from kingbus.cluster.storage.log import RaftLogStore, RaftLogWriteRequest
+from kingbus.cluster.storage.state_store import StateDatabaseWrite, StateStore
 from kingbus.raft.types import Entry, EntryType, HardState
-from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, LogEncryptionKeyring
-from kingbus.storage.directory import DataDirectory, NodeIdentity
-from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
-from kingbus.storage.state_store import StateDatabaseWrite, StateStore
 from tests.support.storage.simulated_disk import SimulatedDisk
 
 LISTED = (("a", ("http://h:1",)), ("b", ("http://h:2",)), ("c", ("http://h:3",)))

@@ -2,13 +2,13 @@
 
 from dataclasses import replace
 
-from kingbus.binlog import artificial
-from kingbus.binlog.checksum import CRC_BYTES
-from kingbus.binlog.event_types import EventType
-from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.mariadb import FLAG_STANDALONE, build_artificial_gtid_list
-from kingbus.binlog.mariadb_gtid import MariadbGtidPosition, make_domain_server_key, split_domain_server_key
-from kingbus.crc import crc32
+from kingbus.base.crc import crc32
+from kingbus.mysql.binlog import artificial
+from kingbus.mysql.binlog.checksum import CRC_BYTES
+from kingbus.mysql.binlog.event_types import EventType
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.mariadb import FLAG_STANDALONE, build_artificial_gtid_list
+from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition, make_domain_server_key, split_domain_server_key
 from tests.support.events import BinlogFile, Stored, query
 
 MARIADB = "10.11.19-MariaDB-log"

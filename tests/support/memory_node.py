@@ -13,15 +13,15 @@ from typing import Any, Protocol
 
 import trio
 
-from kingbus.membership.cluster import Cluster
-from kingbus.node.errors import NodeError
-from kingbus.node.machine import CommittedEntryBatch, DurableRaftLog, SnapshotStateMachine, StateMachine
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.node.status import NodeSettings, Removed
-from kingbus.pb import record_pb2
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.pb import record_pb2
+from kingbus.cluster.node.errors import NodeError
+from kingbus.cluster.node.machine import CommittedEntryBatch, DurableRaftLog, SnapshotStateMachine, StateMachine
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.cluster.node.status import NodeSettings, Removed
+from kingbus.cluster.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.raft.storage import MemoryStorage
 from kingbus.raft.types import ConfState, Entry, HardState
-from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.transport.connection import open_listener
 from kingbus.transport.peer import Timings
 from kingbus.transport.transport import Transport

@@ -1,6 +1,6 @@
 """Commands as clients send them."""
 
-from kingbus.mysql.constants import Command
+from kingbus.mysql.protocol.constants import Command
 
 
 def encode_query(sql: str) -> bytes:

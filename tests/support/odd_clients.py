@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from random import Random
 
-from kingbus.pb import peer_pb2
+from kingbus.base.pb import peer_pb2
 from kingbus.transport.codec import PROTOCOL, FrameType, encode_frame
 
 PATIENCE_SECONDS = 0.5

@@ -2,10 +2,10 @@
 
 import trio
 
-from kingbus.inputs.addresses import Address
-from kingbus.mysql.constants import SERVER_CAPABILITIES, Capability
-from kingbus.mysql.messages import InitialHandshakePacket, encode_auth_switch
-from kingbus.mysql.packet import frame_payload_as_packets
+from kingbus.base.inputs.addresses import Address
+from kingbus.mysql.protocol.constants import SERVER_CAPABILITIES, Capability
+from kingbus.mysql.protocol.messages import InitialHandshakePacket, encode_auth_switch
+from kingbus.mysql.protocol.packet import frame_payload_as_packets
 
 
 def greeting_of(capabilities: Capability = SERVER_CAPABILITIES) -> bytes:

@@ -13,10 +13,10 @@ from typing import Self
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
-from kingbus.mysql.constants import SERVER_CAPABILITIES, Capability
-from kingbus.mysql.messages import InitialHandshakePacket, encode_auth_switch
-from kingbus.mysql.packet import frame_payload_as_packets
-from kingbus.servers.wire.driver import SSL_REQUEST_BYTES
+from kingbus.mysql.protocol.constants import SERVER_CAPABILITIES, Capability
+from kingbus.mysql.protocol.messages import InitialHandshakePacket, encode_auth_switch
+from kingbus.mysql.protocol.packet import frame_payload_as_packets
+from kingbus.mysql.servers.wire.driver import SSL_REQUEST_BYTES
 from tests.support.certificates import certificate
 
 WAYS = (

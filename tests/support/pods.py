@@ -2,7 +2,7 @@
 
 import httpx
 
-from kingbus.security.secrets import ClusterKeyring
+from kingbus.base.security.secrets import ClusterKeyring
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.waiting import wait_for
 from tests.support.world import World

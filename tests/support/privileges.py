@@ -2,9 +2,9 @@
 
 from collections.abc import Collection
 
-from kingbus.servers.dialect import ReplicationSqlDialect
-from kingbus.servers.privileges import PrivilegeRequirements, format_grants_by_level
-from kingbus.statements.statement import QualifiedTableName
+from kingbus.mysql.servers.dialect import ReplicationSqlDialect
+from kingbus.mysql.servers.privileges import PrivilegeRequirements, format_grants_by_level
+from kingbus.mysql.statements.statement import QualifiedTableName
 from tests.support.servers import ADMIN_PASSWORD, MySQLServer
 
 

@@ -14,8 +14,8 @@ from typing import Any
 import httpx
 import pytest
 
-from kingbus.health.table import PROBLEM_KINDS_BY_CODE
-from kingbus.problems import PrometheusAlertRule
+from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE
+from kingbus.base.problems import PrometheusAlertRule
 from tests.support import installations, managed_drills, processes
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.printed_commands import assert_complete

@@ -11,9 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pymysql
 
-from kingbus.procedures.shared import rights
-from kingbus.servers.dialect import ReplicationSqlDialect
-from kingbus.servers.reserved_connection import reserved_connection_privilege
+from kingbus.failover.shared import rights
+from kingbus.mysql.servers.dialect import ReplicationSqlDialect
+from kingbus.mysql.servers.reserved_connection import reserved_connection_privilege
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, run_kingbus
 from tests.support.installations import MARIADB, Installation

@@ -13,7 +13,7 @@ from pathlib import Path
 import pymysql
 import trio
 
-from kingbus.net.open_files import raise_open_files_limit
+from kingbus.base.net.open_files import raise_open_files_limit
 from tests.support import installations, processes
 from tests.support.servers import MySQLServer
 

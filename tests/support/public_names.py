@@ -8,9 +8,10 @@ from typing import Any
 import typer
 from google.protobuf.descriptor import Descriptor
 
-from kingbus import metrics, raft, transport
+from kingbus import raft, transport
+from kingbus.base import metrics
+from kingbus.base.pb.command_pb2 import Command
 from kingbus.cli.main import command_tree
-from kingbus.pb.command_pb2 import Command
 from tests.support.admin.api_client import openapi_document
 from tests.support.installations import REPOSITORY
 

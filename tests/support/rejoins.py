@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 import pymysql
 
-from kingbus.procedures.rejoin import rights
-from kingbus.procedures.seed import rights as seeding
+from kingbus.failover.rejoin import rights
+from kingbus.failover.seed import rights as seeding
 from tests.support import installations, seeds, servers
 from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9

@@ -8,8 +8,8 @@ from collections.abc import Sequence
 
 from hypothesis import strategies as st
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.relay.log_end import BinlogStopPosition
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.relay.log.log_end import BinlogStopPosition
 from tests.support.relay_logs import UUID_A, UUID_B, BinlogFile, Event, Packet, packets_of
 from tests.support.relay_node import RelayNode
 

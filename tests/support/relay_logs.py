@@ -8,9 +8,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from uuid import UUID
 
-from kingbus.binlog.artificial import build_event
-from kingbus.binlog.gtid import GtidSet
-from kingbus.pb.command_pb2 import Command, EventBatch, FileStart, GtidRun, LastTransaction, ReceiverSession
+from kingbus.base.pb.command_pb2 import Command, EventBatch, FileStart, GtidRun, LastTransaction, ReceiverSession
+from kingbus.mysql.binlog.artificial import build_event
+from kingbus.mysql.binlog.gtid import GtidSet
 
 PACKET_MAX = 0xFFFFFF
 QUERY, STOP, ROTATE, FORMAT_DESCRIPTION, XID, GTID, PREVIOUS_GTIDS = 2, 3, 4, 15, 16, 33, 35

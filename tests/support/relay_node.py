@@ -9,18 +9,18 @@ from typing import Any
 import trio
 import trio.testing
 
-from kingbus.binlog.events import HeartbeatEvent, RotateEvent
-from kingbus.binlog.gtid import GtidSet
-from kingbus.pb.command_pb2 import Command
-from kingbus.pb.record_pb2 import BatchRow, FileRow, Members, Span
-from kingbus.pb.record_pb2 import RelayState as StateRecord
+from kingbus.base.pb.command_pb2 import Command
+from kingbus.base.pb.record_pb2 import BatchRow, FileRow, Members, Span
+from kingbus.base.pb.record_pb2 import RelayState as StateRecord
+from kingbus.cluster.storage.state_store import StateDatabaseWrite, StateStore
+from kingbus.mysql.binlog.events import HeartbeatEvent, RotateEvent
+from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.raft.errors import CompactedError
 from kingbus.raft.types import Entry
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.replicas.dump.dump import run_binlog_dump
-from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
-from kingbus.state.command import encode_command
-from kingbus.storage.state_store import StateDatabaseWrite, StateStore
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.replicas.dump.dump import run_binlog_dump
+from kingbus.relay.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
+from kingbus.relay.state.command import encode_command
 from tests.support.relay_logs import (
     FORMAT_DESCRIPTION,
     ROTATE,

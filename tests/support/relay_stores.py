@@ -6,19 +6,19 @@ from pathlib import Path
 
 import trio
 
-from kingbus.pb.command_pb2 import Command, Purge
-from kingbus.raft.types import Entry
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.relay.snapshots import RelaySnapshots
-from kingbus.state.command import encode_command
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.log import RaftLogStore
-from kingbus.storage.snapshot_files import (
+from kingbus.base.pb.command_pb2 import Command, Purge
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.log import RaftLogStore
+from kingbus.cluster.storage.snapshot_files import (
     resume_snapshot_install,
     seed_empty_database_from_snapshot,
     write_log_start_snapshot_file,
 )
-from kingbus.storage.state_store import StateStore
+from kingbus.cluster.storage.state_store import StateStore
+from kingbus.raft.types import Entry
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.log.snapshots import RelaySnapshots
+from kingbus.relay.state.command import encode_command
 from tests.support.relay_logs import UUID_A, BinlogFile, Cutter, batch_command, gtids, packets_of, session_command
 
 SEGMENT_BYTES = 16 << 10

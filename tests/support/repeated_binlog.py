@@ -14,8 +14,8 @@ from struct import Struct
 import numpy as np
 from numpy.typing import NDArray
 
-from kingbus.binlog.event_types import EventType
-from kingbus.crc import crc32
+from kingbus.base.crc import crc32
+from kingbus.mysql.binlog.event_types import EventType
 from tests.support.servers import MySQLServer
 
 _ROW_BYTES = 6 << 20

@@ -15,11 +15,11 @@ from kingbus import __version__
 from kingbus.admin.api import replies
 from kingbus.admin.api.schema import time_text
 from kingbus.admin.common.operation import NonJsonReply
+from kingbus.admin.health.checks.examination import find_problems
+from kingbus.admin.health.verdict import derive_cluster_verdict
 from kingbus.admin.http.page import events, live, routes
 from kingbus.admin.status.examiner import HealthCheckResult
 from kingbus.admin.status.history import HISTORY_SAMPLES_MAX, SAMPLE_INTERVAL_SECONDS, ThroughputAndLagSample
-from kingbus.health.checks.examination import find_problems
-from kingbus.health.verdict import derive_cluster_verdict
 from tests.support.health.reports import Facts
 
 DAY = 86400

@@ -9,11 +9,11 @@ from typing import Self
 
 import trio
 
-from kingbus.node.errors import NotLeaderError, ProposalLeadershipLostError
-from kingbus.node.leadership import LeadershipTracker
-from kingbus.node.proposals import Proposal, ProposalCallback
-from kingbus.pb.command_pb2 import Command, EventBatch, SourceConfig
-from kingbus.state.command import decode_command
+from kingbus.base.pb.command_pb2 import Command, EventBatch, SourceConfig
+from kingbus.cluster.node.errors import NotLeaderError, ProposalLeadershipLostError
+from kingbus.cluster.node.leadership import LeadershipTracker
+from kingbus.cluster.node.proposals import Proposal, ProposalCallback
+from kingbus.relay.state.command import decode_command
 from tests.support.relay_node import RelayNode
 
 

@@ -7,11 +7,11 @@ it finds there.
 
 from pathlib import Path
 
-from kingbus.pb.command_pb2 import Command, Purge
+from kingbus.base.pb.command_pb2 import Command, Purge
+from kingbus.cluster.storage.directory import NodeIdentity
+from kingbus.cluster.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.raft.types import Entry, EntryType
-from kingbus.state.command import encode_command
-from kingbus.storage.directory import NodeIdentity
-from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
+from kingbus.relay.state.command import encode_command
 from tests.support.cluster import KingbusCluster, KingbusNode
 
 

@@ -13,14 +13,14 @@ from typing import Any, Self
 import pymysql
 import yaml
 
-from kingbus.archive.losses import ArchiveRecord
+from kingbus.archive.node.losses import ArchiveRecord
+from kingbus.base.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.cli.binlog.file_sources import DataDirectoryBinlogFiles
-from kingbus.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.state.by_position import gtids_by_position
-from kingbus.state.choice import decode_optional_gtid_set
-from kingbus.state.guard_failures import Task
-from kingbus.state.relay_state import RelayState
-from kingbus.storage.layout import ARCHIVE_RECORD_FILE
+from kingbus.cluster.storage.layout import ARCHIVE_RECORD_FILE
+from kingbus.relay.state.by_position import gtids_by_position
+from kingbus.relay.state.choice import decode_optional_gtid_set
+from kingbus.relay.state.guard_failures import Task
+from kingbus.relay.state.relay_state import RelayState
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.installations import REPOSITORY
 from tests.support.raw_reader import RawReader

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
-from kingbus.procedures.setup.folder.site import Site
+from kingbus.setup.folder.site import Site
 from tests.support import processes, servers
 from tests.support.installations import REPOSITORY, Installation
 from tests.support.mariadb import MariaDBServer
@@ -84,12 +84,12 @@ def record_stages(world: World, directory: Path, program: Program, *, is_relay_o
     """Let a release build a site, and then begin to renew its secrets if it can."""
     scene = start_servers(world, program=program)
     if is_relay_only:
-        has_start = (program.tree / "kingbus/procedures/setup/prepare/start.py").exists()
+        has_start = any(program.tree.glob("kingbus/**/setup/prepare/start.py"))
         scene.install_relay_only(*(["--start-from=earliest"] if has_start else []))
     else:
         scene.install()
     Stage(directory / "1-prepared").record(scene, program)
-    if (program.tree / "kingbus/cli/setup/update.py").exists():
+    if any(program.tree.glob("kingbus/**/setup/**/update.py")):
         scene.start(*scene.nodes)
         scene.apply("--yes")
         scene.update("--new-secrets")

@@ -14,11 +14,11 @@ from pathlib import Path
 from struct import Struct, pack
 from typing import TypeAlias
 
-from kingbus.binlog.event_types import EventType
-from kingbus.crc import crc32
-from kingbus.pb.command_pb2 import Command
-from kingbus.pb.record_pb2 import BatchRow
-from kingbus.state.command import version_needed
+from kingbus.base.crc import crc32
+from kingbus.base.pb.command_pb2 import Command
+from kingbus.base.pb.record_pb2 import BatchRow
+from kingbus.mysql.binlog.event_types import EventType
+from kingbus.relay.state.command import version_needed
 
 Cut: TypeAlias = tuple[bytes, int, bytes, int, bytes]
 """An entry's data and its checksum, uuid and number of its GTID, and its encoded row."""

@@ -7,7 +7,18 @@ import pytest
 
 from tests.support.admin.running_api import RunningApi
 
-MANY_PASSWORDS = tuple(Path(__file__).with_name(name) for name in ("admin", "cli", "source"))
+MANY_PASSWORDS = tuple(
+    Path(__file__).parent / name
+    for name in (
+        "admin",
+        "cli",
+        "relay/source",
+        "failover/node",
+        "failover/commands",
+        "recover/node",
+        "recover/commands",
+    )
+)
 """These tests hash hundreds of passwords. Those of mysql and accounts use the real cost."""
 
 
@@ -17,7 +28,7 @@ def _cheap_password_hashes(request: pytest.FixtureRequest) -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         is_alone = request.node.get_closest_marker("process") is None
         if is_alone and any(map(request.path.is_relative_to, MANY_PASSWORDS)):
-            patch.setattr("kingbus.mysql.auth._SCRYPT_COST", (2, 8, 1))
+            patch.setattr("kingbus.mysql.protocol.auth._SCRYPT_COST", (2, 8, 1))
         yield
 
 

@@ -6,9 +6,9 @@ from pathlib import Path
 import typer
 import yaml
 
-from kingbus import config
-from kingbus.accounts.users import RIGHTS_BY_MYSQL_PRIVILEGE
-from kingbus.sql import administration
+from kingbus.daemon import config
+from kingbus.relay.accounts.users import RIGHTS_BY_MYSQL_PRIVILEGE
+from kingbus.relay.sql import administration
 from scripts.reference import keys, pages
 from tests.support.manual import REFERENCE, SECTIONS, text_of
 

@@ -22,29 +22,34 @@ def tidy():
 
 def test_an_import_from_a_higher_layer_is_refused(tidy):
     """scripts/check applies this to the whole tree."""
-    path = ROOT / "kingbus/state/contents.py"
-    assert not list(tidy.complaints(path, [(1, "kingbus.binlog.gtid")]))
-    upwards, impure = tidy.complaints(path, [(1, "kingbus.relay.relays"), (2, "time")])
+    path = ROOT / "kingbus/relay/state/contents.py"
+    assert not list(tidy.complaints(path, [(1, "kingbus.mysql.binlog.gtid")]))
+    upwards, impure = tidy.complaints(path, [(1, "kingbus.admin.api.schema"), (2, "time")])
     assert "which is above it" in upwards
     assert "is pure" in impure
 
 
-def test_procedures_may_not_import_each_other_and_pure_modules_may_not_import_io(tidy):
-    assert tidy.leaves_room("procedures.rejoin.runner", "kingbus.procedures.promotion.runner")
-    assert not tidy.leaves_room("procedures.guard.runner", "kingbus.procedures.promotion.runner")
-    assert tidy.leaves_room("source.choice.fitness", "kingbus.servers.read_facts")
-    assert tidy.leaves_room("servers.facts", "time")
+def test_procedures_may_not_import_each_other(tidy):
+    assert tidy.is_kept_apart("failover.rejoin.runner", "failover.promotion.runner")
+    assert not tidy.is_kept_apart("failover.guard.runner", "failover.promotion.runner")
 
 
 @pytest.mark.parametrize(
     ("module", "imported"),
     [
-        ("daemon/process.py", "kingbus.procedures.undo"),
-        ("health/table.py", "trio"),
-        ("health/table.py", "time"),
-        ("procedures/guard/rule.py", "trio"),
-        ("procedures/guard/rule.py", "time"),
-        ("state/contents.py", "random"),
+        ("daemon/process.py", "kingbus.recover.undo"),
+        ("daemon/process.py", "kingbus.archive.node"),
+        ("cli/status.py", "kingbus.failover.commands"),
+        ("archive/store.py", "kingbus.setup.node"),
+        ("failover/node/guards.py", "kingbus.failover.guard.runner"),
+        ("recover/node/plan.py", "kingbus.cli.common"),
+        ("raft/log.py", "kingbus.base.log"),
+        ("admin/health/table.py", "trio"),
+        ("admin/health/table.py", "time"),
+        ("failover/guard/rule.py", "trio"),
+        ("failover/guard/rule.py", "time"),
+        ("mysql/servers/facts.py", "time"),
+        ("relay/state/contents.py", "random"),
     ],
 )
 def test_imports_that_the_architecture_forbids_are_refused(tidy, module, imported):
@@ -110,7 +115,11 @@ def test_retired_words_are_found_outside_the_code_and_in_file_names(tidy, tmp_pa
 
 def test_package_docstring_must_name_each_of_its_modules():
     """Its docstring names each of them."""
-    patterns = ("*", "archive/*", "procedures/**", "replicas/*", "servers/*", "source/*")
+    patterns = (
+        *("*", "archive/[!c]*", "base/*", "cluster/*", "mysql/*", "mysql/servers/*", "failover/[!n]*", "setup/**"),
+        *("relay/*", "relay/replicas/*", "relay/source/*", "recover/[!c]*", "recover/mistakes/*"),
+        *("admin/health", "daemon/config", "daemon/offline"),
+    )
     found = {path for part in patterns for path in ROOT.glob(f"kingbus/{part}/__init__.py")}
     packages = [path for path in sorted(found) if path.parts[-2] != "pb"]
     assert len(packages) >= 15
@@ -130,7 +139,7 @@ def test_the_core_of_raft_needs_only_the_standard_library():
         "loaded = {name.partition('.')[0] for name in sys.modules}\n"
         "print(*sorted(loaded - sys.stdlib_module_names - {'kingbus', '__main__'}))\n"
         "print(*sorted(n for n in sys.modules if n.startswith('kingbus.')"
-        " and not n.startswith(('kingbus.raft', 'kingbus.errors'))))"
+        " and not n.startswith(('kingbus.raft', 'kingbus.base.errors')) and n != 'kingbus.base'))"
     )
     run = subprocess.run([sys.executable, "-S", "-c", program], cwd=ROOT, capture_output=True, text=True, check=True)
     assert run.stdout.split() == []

@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable
 from enum import Enum
 
-from kingbus.mysql.messages import InitialHandshakePacket
+from kingbus.mysql.protocol.messages import InitialHandshakePacket
 from tests.wire.capture import Line
 
 

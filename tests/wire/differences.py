@@ -10,8 +10,8 @@ import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
-from kingbus.mysql.constants import Capability
-from kingbus.mysql.messages import InitialHandshakePacket
+from kingbus.mysql.protocol.constants import Capability
+from kingbus.mysql.protocol.messages import InitialHandshakePacket
 from tests.wire.capture import BURST_SECONDS, HEARTBEAT_V1, Dialog, Line
 
 QUERY, XID, BINLOG_CHECKPOINT, GTID_LIST = 2, 16, 161, 163

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 
-from kingbus.binlog.artificial import build_event, build_fake_rotate_event
-from kingbus.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.artificial import build_event, build_fake_rotate_event
+from kingbus.mysql.binlog.gtid import GtidSet
 from tests.support.events import BinlogFile, query
 from tests.wire.capture import FORMAT_DESCRIPTION, Dialog, StreamEvent
 

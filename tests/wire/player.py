@@ -12,9 +12,9 @@ from dataclasses import dataclass, field
 import trio
 import trio.testing
 
-from kingbus.mysql import auth
-from kingbus.mysql.constants import Capability
-from kingbus.mysql.messages import InitialHandshakePacket
+from kingbus.mysql.protocol import auth
+from kingbus.mysql.protocol.constants import Capability
+from kingbus.mysql.protocol.messages import InitialHandshakePacket
 from tests.support.scrambles import encrypt_password, native_scramble, sha2_scramble
 from tests.wire.capture import DUMP_COMMANDS, HEARTBEAT_V1, HEARTBEAT_V2, Dialog, Follower, Line
 from tests.wire.compare import Answer, difference

@@ -12,19 +12,19 @@ from functools import partial
 
 import trio
 
-from kingbus.accounts.users import FailedLoginThrottle, build_user_record, user_from_stored_record
-from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.ingest import BinlogStreamParser
-from kingbus.inputs.addresses import Address
-from kingbus.mysql import auth
-from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceConfig
-from kingbus.replicas.dump.dump import run_binlog_dump
-from kingbus.replicas.dump.request import DumpProgress, DumpRequest
-from kingbus.replicas.server.binlog_server import BinlogServer
-from kingbus.replicas.server.served_properties import ClientVisibleProperties
-from kingbus.replicas.wire.streams import ReplicaStreamWriter
-from kingbus.source.status import ReceiverStatus
-from kingbus.state.command import encode_command
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.pb.command_pb2 import Command, ReceiverSession, SourceConfig
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.ingest import BinlogStreamParser
+from kingbus.mysql.protocol import auth
+from kingbus.relay.accounts.users import FailedLoginThrottle, build_user_record, user_from_stored_record
+from kingbus.relay.replicas.dump.dump import run_binlog_dump
+from kingbus.relay.replicas.dump.request import DumpProgress, DumpRequest
+from kingbus.relay.replicas.server.binlog_server import BinlogServer
+from kingbus.relay.replicas.server.served_properties import ClientVisibleProperties
+from kingbus.relay.replicas.wire.streams import ReplicaStreamWriter
+from kingbus.relay.source.status import ReceiverStatus
+from kingbus.relay.state.command import encode_command
 from tests.support.events import frame
 from tests.support.relay_node import RelayNode
 from tests.support.replicas.served_properties import MemoryAdministration

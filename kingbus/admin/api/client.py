@@ -15,13 +15,13 @@ from kingbus.admin.api.client_routes import RouteMethods
 from kingbus.admin.api.client_tls import LOGIN_HINT, ClientTls, explained, is_about_certificate
 from kingbus.admin.api.codes import NO_SUCH_ROUTE, NODE_WAITING, UNKNOWN_FIELD, WRONG_LOGIN
 from kingbus.admin.api.reply_dates import measure_clock_difference
-from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import INVALID_HOST_MESSAGE
-from kingbus.inputs.reasons import describe_connection_failure
-from kingbus.inputs.values import quote_unless_password
-from kingbus.net.resolver import describe_attempt
-from kingbus.security.login_files import CLUSTER
-from kingbus.security.secrets import Secret
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import INVALID_HOST_MESSAGE
+from kingbus.base.inputs.reasons import describe_connection_failure
+from kingbus.base.inputs.values import quote_unless_password
+from kingbus.base.net.resolver import describe_attempt
+from kingbus.base.security.login_files import CLUSTER
+from kingbus.base.security.secrets import Secret
 
 CONNECT_SECONDS_MAX = 5.0
 

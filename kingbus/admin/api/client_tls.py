@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus.inputs.reasons import X509_WRONG_HOST_CODES
-from kingbus.security.secrets import Secret
+from kingbus.base.inputs.reasons import X509_WRONG_HOST_CODES
+from kingbus.base.security.secrets import Secret
 
 _X509_UNKNOWN_ISSUER_CODES: Final = frozenset({18, 19, 20, 21})
 _X509_EXPIRED_CODE: Final = 10
@@ -40,7 +40,7 @@ class ClientTls:
 
     def context(self) -> ssl.SSLContext:
         """Build the SSL context for connections. Loading the system's authorities takes 0.1 s."""
-        from kingbus.security.certificate_files import load_pem_into_tls_context, set_chain_verification_flags
+        from kingbus.base.security.certificate_files import load_pem_into_tls_context, set_chain_verification_flags
 
         context = ssl.create_default_context(cadata=self.authorities or None)
         # Require TLS 1.2 explicitly, because Debian's Python sets no minimum version.

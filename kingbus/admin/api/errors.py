@@ -3,8 +3,9 @@
 from typing import ClassVar
 
 from kingbus.archive.errors import ArchiveStorageError
-from kingbus.errors import ConfigError, KingbusError, UnacceptedRiskError
-from kingbus.membership.errors import (
+from kingbus.base.errors import ConfigError, KingbusError, UnacceptedRiskError
+from kingbus.base.inputs.times import TimeParseError
+from kingbus.base.membership.errors import (
     DuplicateMemberError,
     JointConfigurationError,
     LastVoterError,
@@ -15,7 +16,8 @@ from kingbus.membership.errors import (
     UnhealthyClusterError,
     UnknownMemberError,
 )
-from kingbus.node.errors import (
+from kingbus.base.security.secrets import ClusterKeyWriteError
+from kingbus.cluster.node.errors import (
     JoiningNodeUnreachableError,
     LeaderRemovalError,
     LeadershipTransferError,
@@ -24,16 +26,14 @@ from kingbus.node.errors import (
     NotLeaderError,
     ProposalLeadershipLostError,
 )
-from kingbus.recovery.plan import RecoveryPlanError
-from kingbus.relay.file_content import OffsetPastFileEndError
-from kingbus.relay.served_rows import ChannelRemovedError, PurgedWhileReadingError, SnapshotInstallingError
-from kingbus.retention.purger import UnknownBinlogFileError
-from kingbus.retention.replica_tracker import ReplicaStillAttachedError, UnknownReplicaError
-from kingbus.search.question import SearchOptionError
-from kingbus.search.stop_position import RecoveryStopPointNotFoundError
-from kingbus.search.times import TimeParseError
-from kingbus.security.secrets import ClusterKeyWriteError
-from kingbus.state.suspects import TooManySuspectServersError
+from kingbus.recover.plan.plan import RecoveryPlanError
+from kingbus.recover.search.question import SearchOptionError
+from kingbus.recover.search.stop_position import RecoveryStopPointNotFoundError
+from kingbus.relay.log.file_content import OffsetPastFileEndError
+from kingbus.relay.log.served_rows import ChannelRemovedError, PurgedWhileReadingError, SnapshotInstallingError
+from kingbus.relay.retention.purger import UnknownBinlogFileError
+from kingbus.relay.retention.replica_tracker import ReplicaStillAttachedError, UnknownReplicaError
+from kingbus.relay.state.suspects import TooManySuspectServersError
 
 
 class AdminError(KingbusError):

@@ -9,7 +9,7 @@ from typing import Any, Literal, TypeAlias
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from kingbus.state.accounts import ANY_HOST
+from kingbus.relay.state.accounts import ANY_HOST
 
 CandidateVerdict: TypeAlias = Literal["source", "ready", "behind", "unchecked", "unfit", "unreachable"]
 

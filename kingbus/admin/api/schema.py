@@ -23,20 +23,20 @@ from pydantic import (
     model_validator,
 )
 
-from kingbus.accounts.hosts import ACCOUNT_HOST_CHARS_MAX, parse_account_host, split_user_and_host
-from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address, MemberUrl, validate_host_name
-from kingbus.inputs.logins import AWS_IAM_LOGIN, PASSWORD_LOGIN, choose_aws_region
-from kingbus.inputs.passwords import PASSWORD_TOO_LONG_MESSAGE, SOURCE_PASSWORD_BYTES_MAX, is_password_too_long
-from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.inputs.units import parse_time, parse_whole_seconds
-from kingbus.inputs.user_names import (
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address, MemberUrl, validate_host_name
+from kingbus.base.inputs.logins import AWS_IAM_LOGIN, PASSWORD_LOGIN, choose_aws_region
+from kingbus.base.inputs.passwords import PASSWORD_TOO_LONG_MESSAGE, SOURCE_PASSWORD_BYTES_MAX, is_password_too_long
+from kingbus.base.inputs.table_patterns import TablePatterns
+from kingbus.base.inputs.times import parse_time as parse_moment
+from kingbus.base.inputs.units import parse_time, parse_whole_seconds
+from kingbus.base.inputs.user_names import (
     PASSWORD_IN_NAME_MESSAGE,
     USER_CHARACTERS_MAX,
     USER_NAME_PATTERN,
     name_contains_password,
 )
-from kingbus.inputs.values import (
+from kingbus.base.inputs.values import (
     SOURCE_TLS_MODES,
     imply_source_tls_mode,
     parse_choice,
@@ -44,14 +44,14 @@ from kingbus.inputs.values import (
     parse_integer,
     quote_unless_password,
 )
-from kingbus.recovery.left_out import decode_gtids_from_request
-from kingbus.recovery.plan import SKIPPED_GTIDS_LISTED_MAX
-from kingbus.search.question import transactions
-from kingbus.search.times import parse_time as parse_moment
-from kingbus.state.accounts import ANY_HOST, account_key
-from kingbus.state.backups import BACKUP_NAME_PATTERN
-from kingbus.state.configuration import CHANNEL_NAME_PATTERN, CHANNEL_NAME_RULE_TEXT
-from kingbus.texts import UUID, make_regex_validator
+from kingbus.base.texts import UUID, make_regex_validator
+from kingbus.recover.plan.left_out import decode_gtids_from_request
+from kingbus.recover.plan.plan import SKIPPED_GTIDS_LISTED_MAX
+from kingbus.recover.search.question import transactions
+from kingbus.relay.accounts.hosts import ACCOUNT_HOST_CHARS_MAX, parse_account_host, split_user_and_host
+from kingbus.relay.state.accounts import ANY_HOST, account_key
+from kingbus.relay.state.backups import BACKUP_NAME_PATTERN
+from kingbus.relay.state.configuration import CHANNEL_NAME_PATTERN, CHANNEL_NAME_RULE_TEXT
 
 # These are MySQL's limits. A user with a longer name or password could never log in.
 PASSWORD_CHARACTERS_MAX = 256
@@ -622,7 +622,7 @@ class Require(Body):
 
 class ChangeUsers(Body):
     """An account statement (CREATE USER, ALTER USER, DROP USER, GRANT or REVOKE) that a node forwards to the Raft
-    leader. See `sql.administration`.
+    leader. See `relay.sql.administration`.
     """
 
     action: Literal["create", "password", "drop", "grant", "revoke"]

@@ -11,8 +11,8 @@ import secrets
 from dataclasses import dataclass, field
 from typing import Final, Self
 
-from kingbus.errors import KingbusError
-from kingbus.security.secrets import Secret
+from kingbus.base.errors import KingbusError
+from kingbus.base.security.secrets import Secret
 
 SECRET_BYTES: Final = 16
 ID_DIGITS: Final = 8

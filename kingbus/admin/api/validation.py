@@ -6,7 +6,7 @@ from pydantic import BaseModel, ValidationError
 
 from kingbus.admin.api.codes import UNKNOWN_FIELD
 from kingbus.admin.api.errors import BadRequestError
-from kingbus.inputs.reasons import describe_invalid_value
+from kingbus.base.inputs.reasons import describe_invalid_value
 
 
 def validated[M: BaseModel](model: type[M], body: object) -> M:

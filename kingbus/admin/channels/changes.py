@@ -8,7 +8,6 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError, UnavailableError
 from kingbus.admin.channels.channel import Channel
@@ -16,15 +15,16 @@ from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderRoute, LostReplyRetryRule, Route
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.users.changes import LeaderUserStore
-from kingbus.log import get_logger
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Channel as ChannelRecord
-from kingbus.pb.command_pb2 import Command, UserChanges
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.retention.purger import BinlogPurger
-from kingbus.state.configuration import REPLICATION_CHANNELS_MAX
-from kingbus.state.contents import copy_protobuf_message
-from kingbus.texts import format_and_n_more_suffix
+from kingbus.base.log import get_logger
+from kingbus.base.pb.command_pb2 import Channel as ChannelRecord
+from kingbus.base.pb.command_pb2 import Command, UserChanges
+from kingbus.base.texts import format_and_n_more_suffix
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.retention.purger import BinlogPurger
+from kingbus.relay.state.configuration import REPLICATION_CHANNELS_MAX
+from kingbus.relay.state.contents import copy_protobuf_message
 
 REPLICA_DETACH_WAIT_SECONDS: Final = 2.0
 """Before refusing to remove a replication channel because replicas are connected, wait this long for them to disappear.

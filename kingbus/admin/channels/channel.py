@@ -9,13 +9,13 @@ from kingbus.admin.channels.listener import ReplicaPortController
 from kingbus.admin.channels.newest_file import NewestFileReporter
 from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.channels.source_report import UnreceivedGtidReporter
-from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.relay.file_content import BinlogFileChunk
-from kingbus.replicas.server.served_properties import ClientVisibleProperties
-from kingbus.sql.session import BinlogEventRow
+from kingbus.relay.log.channel_log import ChannelBinlogReader
+from kingbus.relay.log.file_content import BinlogFileChunk
+from kingbus.relay.replicas.server.served_properties import ClientVisibleProperties
+from kingbus.relay.sql.session import BinlogEventRow
 
 if TYPE_CHECKING:
-    from kingbus.archive.archiver import Archiver
+    from kingbus.archive.node.archiver import Archiver
 
 
 class Channel(Protocol):

@@ -4,12 +4,12 @@ import time
 from collections import deque
 from typing import Final
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import schema
 from kingbus.admin.common.operation import LeaderRoute
-from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.state.instances import list_instances
-from kingbus.texts import format_count_with_noun
+from kingbus.base.texts import format_count_with_noun
+from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.log.channel_log import ChannelBinlogReader
+from kingbus.relay.state.instances import list_instances
 
 QUEUED_REPORTS_MAX: Final = 16
 

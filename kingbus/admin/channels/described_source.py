@@ -10,14 +10,14 @@ from kingbus.admin.channels import source_keys
 from kingbus.admin.channels.held_semi_sync import hold_semi_sync
 from kingbus.admin.channels.source import SourceOperations, validate_start_from
 from kingbus.admin.channels.source_keys import ADDRESS, ADDRESS_KEYS, LOGIN_KEYS
-from kingbus.admin.failover.source_switch import copy_with_addresses
-from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.servers.errors import ServerRefusedError, SourceLoginError
-from kingbus.servers.server_info import is_current_source
-from kingbus.source.choice.candidates import SourceCheckError
-from kingbus.source.receiver import BinlogReceiver
-from kingbus.texts import add_channel_option_to_commands
+from kingbus.admin.channels.source_switch import copy_with_addresses
+from kingbus.base.pb.command_pb2 import SourceConfig
+from kingbus.base.texts import add_channel_option_to_commands
+from kingbus.mysql.servers.errors import ServerRefusedError, SourceLoginError
+from kingbus.mysql.servers.server_info import is_current_source
+from kingbus.relay.log.channel_log import ChannelBinlogReader
+from kingbus.relay.source.choice.candidates import SourceCheckError
+from kingbus.relay.source.receiver import BinlogReceiver
 
 
 class SwitchRefusedError(SourceRefusedError):

@@ -8,12 +8,12 @@ only a command ends its hold. This module does no I/O.
 from collections.abc import Container, Iterable, Sequence
 from dataclasses import replace
 
-from kingbus.membership.cluster import Cluster
-from kingbus.membership.member import derive_cluster_id, derive_member_id
-from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.problems import Problem, ProblemCode
-from kingbus.servers.semi_sync import ENABLE_RELAY_ACKS_COMMAND
-from kingbus.state.contents import copy_protobuf_message
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.membership.member import derive_cluster_id, derive_member_id
+from kingbus.base.pb.command_pb2 import SourceConfig
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.mysql.servers.semi_sync import ENABLE_RELAY_ACKS_COMMAND
+from kingbus.relay.state.contents import copy_protobuf_message
 
 
 def find_unheard_founders(cluster: Cluster, heard: Container[int]) -> list[str]:

@@ -11,18 +11,18 @@ from kingbus.admin.channels.held_semi_sync import explain_held_semi_sync
 from kingbus.admin.channels.reader_watch import ReaderWatch
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import ForwardedLeaderOperation
-from kingbus.admin.failover.guards import GuardOperations
-from kingbus.admin.failover.instances import DatabaseServerOperations
-from kingbus.admin.failover.reviews import list_leftover_problems
 from kingbus.admin.users.login_watch import SourceLoginWatch
-from kingbus.membership.cluster import Cluster
-from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.replicas.server.served_properties import ClusterServerIdentity
-from kingbus.source.monitor.demotion import name_reopening_obstacle
-from kingbus.source.monitor.safety import known_loss
-from kingbus.source.receiver import BinlogReceiver
-from kingbus.state import leftovers
-from kingbus.state.instances import is_maintenance_in_effect
+from kingbus.base.membership.cluster import Cluster
+from kingbus.failover.node.guards import GuardOperations
+from kingbus.failover.node.instances import DatabaseServerOperations
+from kingbus.failover.node.reviews import list_leftover_problems
+from kingbus.relay.log.channel_log import ChannelBinlogReader
+from kingbus.relay.replicas.server.served_properties import ClusterServerIdentity
+from kingbus.relay.source.monitor.demotion import name_reopening_obstacle
+from kingbus.relay.source.monitor.safety import known_loss
+from kingbus.relay.source.receiver import BinlogReceiver
+from kingbus.relay.state import leftovers
+from kingbus.relay.state.instances import is_maintenance_in_effect
 
 SOURCE_STATUS_PATH: Final = "/binlog/syncer/status"
 BODY_WITHOUT_GTID_SETS: Final = {"gtids": False}

@@ -12,7 +12,16 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.users import (
+from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
+from kingbus.admin.users.capture import has_tables_or_queries_as
+from kingbus.admin.users.plan import list_users_for_listener
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.log import get_logger
+from kingbus.base.pb.command_pb2 import ServerConfig, User
+from kingbus.base.texts import quote_sql_string
+from kingbus.cluster.node.machine import ThreadRunner
+from kingbus.relay.accounts.users import (
     ADMIN,
     REPLICATION,
     build_user_record,
@@ -20,21 +29,12 @@ from kingbus.accounts.users import (
     matches_stored_password,
     stored_fast_auth_digest,
 )
-from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
-from kingbus.admin.users.capture import has_tables_or_queries_as
-from kingbus.admin.users.plan import list_users_for_listener
-from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import Address
-from kingbus.log import get_logger
-from kingbus.node.machine import ThreadRunner
-from kingbus.pb.command_pb2 import ServerConfig, User
-from kingbus.replicas.connections import ReplicaStatus
-from kingbus.replicas.nodes.neighbours import ReplicaLocationTracker
-from kingbus.replicas.proxy.source_access import SourceProxyConnector
-from kingbus.replicas.server.binlog_server import BinlogServer
-from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.relay_state import RelayState
-from kingbus.texts import quote_sql_string
+from kingbus.relay.replicas.connections import ReplicaStatus
+from kingbus.relay.replicas.nodes.neighbours import ReplicaLocationTracker
+from kingbus.relay.replicas.proxy.source_access import SourceProxyConnector
+from kingbus.relay.replicas.server.binlog_server import BinlogServer
+from kingbus.relay.state.contents import copy_protobuf_message
+from kingbus.relay.state.relay_state import RelayState
 
 _log = get_logger("admin")
 

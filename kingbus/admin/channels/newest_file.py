@@ -8,15 +8,15 @@ import trio
 
 from kingbus.admin.api import schema
 from kingbus.admin.common.operation import ForwardedLeaderOperation
-from kingbus.errors import KingbusError
-from kingbus.health.table import get_problem_kind
-from kingbus.replicas.dump.closed_files import NewestSourceFile, SourceFile
-from kingbus.servers.errors import SourceRefusedError
-from kingbus.source.choice.dumps import has_begun_binlog_file
-from kingbus.source.choice.inquiry import SourceLoginParameters
-from kingbus.source.receiver import BinlogReceiver
-from kingbus.state.relay_state import RelayState
-from kingbus.state.rising_names import get_next_file_name
+from kingbus.admin.health.table import get_problem_kind
+from kingbus.base.errors import KingbusError
+from kingbus.mysql.servers.errors import SourceRefusedError
+from kingbus.relay.replicas.dump.closed_files import NewestSourceFile, SourceFile
+from kingbus.relay.source.choice.dumps import has_begun_binlog_file
+from kingbus.relay.source.choice.inquiry import SourceLoginParameters
+from kingbus.relay.source.receiver import BinlogReceiver
+from kingbus.relay.state.relay_state import RelayState
+from kingbus.relay.state.rising_names import get_next_file_name
 
 NEWEST_FILE_PATH: Final = "/internal/source/newest-file"
 SOURCE_QUERY_SECONDS_MAX: Final = 3.0

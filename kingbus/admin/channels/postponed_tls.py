@@ -1,4 +1,6 @@
-"""Lets the listeners demand TLS, as the source does, once no reader needs clear text. See `state.secure_transport`."""
+"""Lets the listeners demand TLS, as the source does, once no reader needs clear text. See
+`relay.state.secure_transport`.
+"""
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Final
@@ -7,12 +9,12 @@ import trio
 
 from kingbus.admin.api import replies
 from kingbus.admin.common.proposals import propose
-from kingbus.log import get_logger
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Command, SourceSettings
-from kingbus.state.command import MIN_VERSION_FOR_ENCRYPTED_SESSIONS
-from kingbus.state.relay_state import RelayState
-from kingbus.state.secure_transport import SECURE_TRANSPORT_KEY, SecureTransport, get_secure_transport
+from kingbus.base.log import get_logger
+from kingbus.base.pb.command_pb2 import Command, SourceSettings
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.state.command import MIN_VERSION_FOR_ENCRYPTED_SESSIONS
+from kingbus.relay.state.relay_state import RelayState
+from kingbus.relay.state.secure_transport import SECURE_TRANSPORT_KEY, SecureTransport, get_secure_transport
 
 _log = get_logger("admin")
 

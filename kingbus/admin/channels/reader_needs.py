@@ -7,16 +7,16 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
-from kingbus.accounts.users import REPLICATION, RIGHT_MONITOR
-from kingbus.binlog.mariadb_gtid import MARIADB
-from kingbus.mysql.versions import parse_server_version, server_flavor_of
-from kingbus.pb.command_pb2 import User
-from kingbus.problems import Problem, ProblemCode
-from kingbus.relay.event_forms import SIGHTING_SECONDS, EventForm
-from kingbus.servers.server_info import BINLOG_FILTER_NAMES
-from kingbus.state.accounts import ANY_HOST
-from kingbus.state.retention import OldestBinlogNeededByReplica
-from kingbus.texts import escape_and_truncate, format_shell_arguments
+from kingbus.base.pb.command_pb2 import User
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.texts import escape_and_truncate, format_shell_arguments
+from kingbus.mysql.binlog.mariadb_gtid import MARIADB
+from kingbus.mysql.protocol.versions import parse_server_version, server_flavor_of
+from kingbus.mysql.servers.server_info import BINLOG_FILTER_NAMES
+from kingbus.relay.accounts.users import REPLICATION, RIGHT_MONITOR
+from kingbus.relay.log.event_forms import SIGHTING_SECONDS, EventForm
+from kingbus.relay.state.accounts import ANY_HOST
+from kingbus.relay.state.retention import OldestBinlogNeededByReplica
 
 _NAMED_USERS_MAX: Final = 3
 _IN_PARAMETERS: Final = "in the parameters of the source's provider"

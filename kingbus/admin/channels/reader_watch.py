@@ -18,15 +18,15 @@ from kingbus.admin.channels.reader_needs import (
     list_known_connectors,
     warn_of_falling_names,
 )
-from kingbus.errors import KingbusError
-from kingbus.pb.command_pb2 import User
-from kingbus.problems import Problem
-from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.relay.event_forms import EventForm
-from kingbus.servers.group import GROUP_MEMBERS_VARIABLE_NAME
-from kingbus.servers.server_info import FILE_POSITION_MODE
-from kingbus.state.hosting import judge_source_hosting
-from kingbus.state.retention import OldestBinlogNeededByReplica
+from kingbus.base.errors import KingbusError
+from kingbus.base.pb.command_pb2 import User
+from kingbus.base.problems import Problem
+from kingbus.mysql.servers.group import GROUP_MEMBERS_VARIABLE_NAME
+from kingbus.mysql.servers.server_info import FILE_POSITION_MODE
+from kingbus.relay.log.channel_log import ChannelBinlogReader
+from kingbus.relay.log.event_forms import EventForm
+from kingbus.relay.state.hosting import judge_source_hosting
+from kingbus.relay.state.retention import OldestBinlogNeededByReplica
 
 LOOK_SECONDS: Final = 2.0
 _ENTRIES_PER_LOOK_MAX: Final = 32

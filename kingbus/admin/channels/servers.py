@@ -9,7 +9,6 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.roles import AdminApiCaller, AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ForbiddenError, UnavailableError
 from kingbus.admin.api.member_requests import Forward, unpacked
@@ -26,14 +25,15 @@ from kingbus.admin.common.operation import (
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.users.capture import reject_shadowing_restricted_user
 from kingbus.admin.users.changes import UserOperations
-from kingbus.binlog.header import FIRST_EVENT_POSITION
-from kingbus.errors import KingbusError
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Command, ServerConfig
-from kingbus.relay.newest import find_newest_transaction
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.accounts import ANY_HOST
-from kingbus.state.secure_transport import get_tls_source
+from kingbus.base.errors import KingbusError
+from kingbus.base.pb.command_pb2 import Command, ServerConfig
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
+from kingbus.relay.accounts.roles import AdminApiCaller, AdminApiRole
+from kingbus.relay.log.newest import find_newest_transaction
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.accounts import ANY_HOST
+from kingbus.relay.state.secure_transport import get_tls_source
 
 SET_LISTENER_CONFIG_PATH: Final = "/internal/server"
 

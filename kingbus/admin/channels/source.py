@@ -7,10 +7,10 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, SourceRefusedError
 from kingbus.admin.api.member_requests import Forward
+from kingbus.admin.channels.ahead_readers import AheadReaderOperations
 from kingbus.admin.channels.command_reports import CommandReports
 from kingbus.admin.channels.held_semi_sync import (
     find_unheard_founders,
@@ -19,9 +19,12 @@ from kingbus.admin.channels.held_semi_sync import (
     was_founded_alone,
 )
 from kingbus.admin.channels.leader_status import LeaderSourceStatusReporter
+from kingbus.admin.channels.place_switch import PlaceSwitch
 from kingbus.admin.channels.reader_watch import ReaderWatch
 from kingbus.admin.channels.source_change import apply_change_source_sql, merge_source_change
 from kingbus.admin.channels.source_gaps import GtidGapResolver
+from kingbus.admin.channels.source_switch import SourceFailover, copy_with_addresses
+from kingbus.admin.channels.stored_source import BACK_TO_PASSWORD_HINT, NO_PASSWORD_TEXT, StoredSourceSettings
 from kingbus.admin.common.operation import (
     WRITE_ROUTE_ERROR_STATUSES,
     AppliedRaftState,
@@ -29,41 +32,41 @@ from kingbus.admin.common.operation import (
     LeaderRoute,
     LostReplyRetryRule,
 )
-from kingbus.admin.failover import filtered_replicas
-from kingbus.admin.failover.ahead_readers import AheadReaderOperations
-from kingbus.admin.failover.departures import ListenerDepartures
-from kingbus.admin.failover.guard_failures import GuardFailureOperations
-from kingbus.admin.failover.guards import GuardOperations
-from kingbus.admin.failover.instance_watch import DatabaseServerMonitor
-from kingbus.admin.failover.instances import DatabaseServerOperations
-from kingbus.admin.failover.place_switch import PlaceSwitch
-from kingbus.admin.failover.probe import SourceProbeResult
-from kingbus.admin.failover.promotion_evidence import PromotionObservations
-from kingbus.admin.failover.promotions import PromotionOperations
-from kingbus.admin.failover.reach import SourceReachabilityMonitor
-from kingbus.admin.failover.reviews import ReviewOperations
-from kingbus.admin.failover.source_switch import SourceFailover, copy_with_addresses
-from kingbus.admin.failover.stored_source import BACK_TO_PASSWORD_HINT, NO_PASSWORD_TEXT, StoredSourceSettings
-from kingbus.admin.failover.suspects import PossibleRowLossOperations
+from kingbus.admin.health.member_warnings import warn_if_reserve_size_too_small
+from kingbus.admin.health.source_effects import semi_sync_off_command
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.users.capture import reject_relay_account_as_queries_as
 from kingbus.admin.users.login_watch import SourceLoginWatch
-from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.errors import KingbusError
-from kingbus.health.member_warnings import warn_if_reserve_size_too_small
-from kingbus.health.source_effects import semi_sync_off_command
-from kingbus.inputs.logins import encode_login
-from kingbus.log import get_logger
-from kingbus.node.clocks import read_voters_time
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Command, SourceConfig, TlsOptions, User
-from kingbus.recovery.left_out import parse_compressed_gtid_text
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.replicas.proxy.source_access import SourceProxyConnector
-from kingbus.replicas.server.served_properties import ClusterServerIdentity
-from kingbus.servers.semi_sync import ENABLE_RELAY_ACKS_COMMAND
-from kingbus.servers.server_info import AUTO_MODE, FILE_POSITION_MODE, GTID_MODE
-from kingbus.servers.session_plan import (
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.logins import encode_login
+from kingbus.base.log import get_logger
+from kingbus.base.pb.command_pb2 import Command, SourceConfig, TlsOptions, User
+from kingbus.base.texts import add_channel_option_to_commands
+from kingbus.cluster.node.clocks import read_voters_time
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.failover.node import filtered_replicas
+from kingbus.failover.node.departures import ListenerDepartures
+from kingbus.failover.node.guard_failures import GuardFailureOperations
+from kingbus.failover.node.guards import GuardOperations
+from kingbus.failover.node.instance_watch import DatabaseServerMonitor
+from kingbus.failover.node.instances import DatabaseServerOperations
+from kingbus.failover.node.probe import SourceProbeResult
+from kingbus.failover.node.promotion_evidence import PromotionObservations
+from kingbus.failover.node.promotions import PromotionOperations
+from kingbus.failover.node.reach import SourceReachabilityMonitor
+from kingbus.failover.node.reviews import ReviewOperations
+from kingbus.failover.node.suspects import PossibleRowLossOperations
+from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
+from kingbus.mysql.servers.semi_sync import ENABLE_RELAY_ACKS_COMMAND
+from kingbus.mysql.servers.server_info import AUTO_MODE, FILE_POSITION_MODE, GTID_MODE
+from kingbus.recover.plan.left_out import parse_compressed_gtid_text
+from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.replicas.proxy.source_access import SourceProxyConnector
+from kingbus.relay.replicas.server.served_properties import ClusterServerIdentity
+from kingbus.relay.source.monitor.group_role import encode_follow_option
+from kingbus.relay.source.receiver import BinlogReceiver
+from kingbus.relay.source.session_plan import (
     defer_change_to_gtids,
     describe_invalid_source_config,
     describe_source_flavor_mismatch,
@@ -72,12 +75,9 @@ from kingbus.servers.session_plan import (
     get_requested_mode,
     keep_mode_of_log,
 )
-from kingbus.source.monitor.group_role import encode_follow_option
-from kingbus.source.receiver import BinlogReceiver
-from kingbus.source.status import ReceiverStatus
-from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.retention import OldestBinlogNeededByReplica
-from kingbus.texts import add_channel_option_to_commands
+from kingbus.relay.source.status import ReceiverStatus
+from kingbus.relay.state.contents import copy_protobuf_message
+from kingbus.relay.state.retention import OldestBinlogNeededByReplica
 
 _log = get_logger("admin")
 

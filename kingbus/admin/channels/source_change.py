@@ -13,8 +13,8 @@ from pydantic import ValidationError
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError
 from kingbus.admin.api.validation import build_invalid_request_error
-from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.servers.session_plan import get_requested_mode
+from kingbus.base.pb.command_pb2 import SourceConfig
+from kingbus.relay.source.session_plan import get_requested_mode
 
 DEFAULT_MYSQL_PORT = 3306
 """The MySQL port that is assumed for the source if none was ever configured."""

@@ -16,35 +16,35 @@ import trio
 
 from kingbus.admin.api.codes import MEMBER_TOO_OLD
 from kingbus.admin.api.errors import ConflictError, SourceRefusedError, UnavailableError
-from kingbus.binlog.gtid import GtidSet
-from kingbus.errors import KingbusError
-from kingbus.gtid_texts import split_into_arguments
-from kingbus.log import get_logger
-from kingbus.pb.command_pb2 import AcceptGap, Command, HistoryDiffers, SourceChoice, SourceConfig
-from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.security.secrets import Secret
-from kingbus.servers.server_info import SourceInfo
-from kingbus.source.choice.candidates import CANDIDATE_QUERY_SECONDS_MAX, COMPARE_SECONDS_MAX, SourceCheckError
-from kingbus.source.choice.codes import SourceDecisionCode
-from kingbus.source.choice.differences import find_missing_gtids, is_source_safe_without_gtids
-from kingbus.source.choice.flavors import create_server_gtid_comparer
-from kingbus.source.choice.history import (
+from kingbus.base.errors import KingbusError
+from kingbus.base.gtid_texts import split_into_arguments
+from kingbus.base.log import get_logger
+from kingbus.base.pb.command_pb2 import AcceptGap, Command, HistoryDiffers, SourceChoice, SourceConfig
+from kingbus.base.security.secrets import Secret
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.servers.server_info import SourceInfo
+from kingbus.relay.log.channel_log import ChannelBinlogReader
+from kingbus.relay.source.choice.candidates import CANDIDATE_QUERY_SECONDS_MAX, COMPARE_SECONDS_MAX, SourceCheckError
+from kingbus.relay.source.choice.codes import SourceDecisionCode
+from kingbus.relay.source.choice.differences import find_missing_gtids, is_source_safe_without_gtids
+from kingbus.relay.source.choice.flavors import create_server_gtid_comparer
+from kingbus.relay.source.choice.history import (
     SourceHistoryDivergedError,
     decode_diverged_gtids,
     only_lacks_other_servers_writes,
 )
-from kingbus.source.choice.inputs import SourceDecisionContext
-from kingbus.source.choice.inquiry import ServerExamination, SourceLoginParameters
-from kingbus.source.choice.proof import fingerprint_lost_transactions
-from kingbus.source.receiver import BinlogReceiver
-from kingbus.state.choice import (
+from kingbus.relay.source.choice.inputs import SourceDecisionContext
+from kingbus.relay.source.choice.inquiry import ServerExamination, SourceLoginParameters
+from kingbus.relay.source.choice.proof import fingerprint_lost_transactions
+from kingbus.relay.source.receiver import BinlogReceiver
+from kingbus.relay.state.choice import (
     copy_with_next_revision,
     decode_optional_gtid_set,
     encode_optional_gtid_set,
     get_gtids_skipped_by_recovery,
     record_gtids_skipped_in_restore,
 )
-from kingbus.state.command import MIN_VERSION_FOR_GAPS_IN_SHARED_DOMAINS
+from kingbus.relay.state.command import MIN_VERSION_FOR_GAPS_IN_SHARED_DOMAINS
 
 _log = get_logger("admin")
 

@@ -4,10 +4,10 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from kingbus.admin.channels.held_semi_sync import release_semi_sync
-from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
-from kingbus.servers.server_info import AUTO_MODE, DEFAULT_SOURCE_TIMEOUT_SECONDS, GTID_MODE
-from kingbus.servers.session_plan import encode_connect_timeout_for_raft, get_requested_mode
-from kingbus.texts import quote_shell_words
+from kingbus.base.pb.command_pb2 import SourceConfig, TlsOptions
+from kingbus.base.texts import quote_shell_words
+from kingbus.mysql.servers.server_info import AUTO_MODE, DEFAULT_SOURCE_TIMEOUT_SECONDS, GTID_MODE
+from kingbus.relay.source.session_plan import encode_connect_timeout_for_raft, get_requested_mode
 
 ADDRESS: Final = "addr"
 """The first address, which names the source."""

@@ -10,15 +10,15 @@ from typing import Any, Final, Protocol
 import trio
 
 from kingbus.admin.common.operation import ForwardedLeaderOperation
-from kingbus.binlog.gtid import GtidSet
-from kingbus.errors import KingbusError
-from kingbus.log import get_logger
-from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.replicas.dump.source_reports import SourceStateReport
-from kingbus.security.secrets import Secret
-from kingbus.servers.server_info import SourceInfo
-from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.relay_state import RelayState
+from kingbus.base.errors import KingbusError
+from kingbus.base.log import get_logger
+from kingbus.base.pb.command_pb2 import SourceConfig
+from kingbus.base.security.secrets import Secret
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.servers.server_info import SourceInfo
+from kingbus.relay.replicas.dump.source_reports import SourceStateReport
+from kingbus.relay.state.contents import copy_protobuf_message
+from kingbus.relay.state.relay_state import RelayState
 
 _log = get_logger("admin")
 

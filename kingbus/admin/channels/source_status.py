@@ -6,16 +6,16 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies
 from kingbus.admin.api.errors import ForwardedError, status_of
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.leader_status import BODY_WITHOUT_GTID_SETS, CHECKS_START_KEY, SOURCE_STATUS_PATH
-from kingbus.admin.channels.primary_reads import PrimaryReads
 from kingbus.admin.common.audit import who_paused_guards
 from kingbus.admin.common.operation import WRITE_ROUTE_ERROR_STATUSES, ChannelName, Route
-from kingbus.admin.failover.instances import CANDIDATES_PATH, INSTANCES_PATH, add_unchecked_replica_rows
+from kingbus.failover.node.instances import CANDIDATES_PATH, INSTANCES_PATH, add_unchecked_replica_rows
+from kingbus.failover.node.proxies.primary_reads import PrimaryReads
+from kingbus.relay.accounts.roles import AdminApiRole
 
 
 @dataclass(eq=False, kw_only=True)

@@ -15,27 +15,27 @@ from typing import Annotated, Any, Final
 
 import trio
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.member_requests import Forward, unpacked
 from kingbus.admin.common.operation import ForwardedLeaderOperation, QueryParameter, Route
 from kingbus.admin.common.proposals import propose
-from kingbus.errors import KingbusError
-from kingbus.inputs.portable_json import portable
-from kingbus.inputs.user_names import mask_password_in_name
-from kingbus.log import get_logger
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import AuditLine, AuditLines, Command
-from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.approvals import list_approved_database_addresses
-from kingbus.state.audit import BYTES_MAX, LINES_MAX
-from kingbus.state.instances import list_instances
-from kingbus.state.old_records import read_stored
-from kingbus.state.promotion import get_unfinished_promotion
-from kingbus.state.relay_state import RelayState
-from kingbus.tasks import race
-from kingbus.texts import escape_and_truncate
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.portable_json import portable
+from kingbus.base.inputs.user_names import mask_password_in_name
+from kingbus.base.log import get_logger
+from kingbus.base.pb.command_pb2 import AuditLine, AuditLines, Command
+from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT
+from kingbus.base.tasks import race
+from kingbus.base.texts import escape_and_truncate
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.approvals import list_approved_database_addresses
+from kingbus.relay.state.audit import BYTES_MAX, LINES_MAX
+from kingbus.relay.state.instances import list_instances
+from kingbus.relay.state.old_records import read_stored
+from kingbus.relay.state.promotion import get_unfinished_promotion
+from kingbus.relay.state.relay_state import RelayState
 
 AUDIT_LINES_PATH: Final = "/internal/audit"
 REQUEST_STARTED_AUDIT_TEXT: Final = "started; it connects to a server"

@@ -9,8 +9,8 @@ from typing import Final
 import trio
 
 from kingbus.admin.api.errors import UnavailableError, no_leader
-from kingbus.errors import KingbusError
-from kingbus.node.raft_driver import RaftDriver
+from kingbus.base.errors import KingbusError
+from kingbus.cluster.node.raft_driver import RaftDriver
 
 RAFT_CATCH_UP_SECONDS_MAX: Final = 10.0
 

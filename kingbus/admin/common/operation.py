@@ -29,10 +29,10 @@ from typing import Annotated, Any, Final
 
 from pydantic import BaseModel
 
-from kingbus.accounts.roles import AdminApiCaller, AdminApiRole
 from kingbus.admin.api.schema import CHANNEL_CHARACTERS_MAX
-from kingbus.membership.cluster import Cluster
-from kingbus.state.relay_state import RelayState
+from kingbus.base.membership.cluster import Cluster
+from kingbus.relay.accounts.roles import AdminApiCaller, AdminApiRole
+from kingbus.relay.state.relay_state import RelayState
 
 WRITE_ROUTE_ERROR_STATUSES: Final = (400, 404, 409, 503)
 """The HTTP statuses with which a route that changes something may fail."""

@@ -4,11 +4,11 @@ the command.
 
 from kingbus.admin.api.codes import MEMBER_TOO_OLD
 from kingbus.admin.api.errors import UnavailableError
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Command
-from kingbus.relay.proposals import propose_and_wait_until_applied
-from kingbus.state.command import version_needed
-from kingbus.state.relay_state import RelayState
+from kingbus.base.pb.command_pb2 import Command
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.log.proposals import propose_and_wait_until_applied
+from kingbus.relay.state.command import version_needed
+from kingbus.relay.state.relay_state import RelayState
 
 
 async def propose(node: RaftDriver, cluster: RelayState, command: Command) -> None:

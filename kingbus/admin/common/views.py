@@ -7,35 +7,35 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from kingbus.admin.api import replies, schema
-from kingbus.binlog.gtid import GtidSet
-from kingbus.health.table import PROBLEM_KINDS_BY_CODE, get_problem_severity
-from kingbus.membership.cluster import Cluster
-from kingbus.membership.member import Member
-from kingbus.pb import record_pb2
-from kingbus.pb.command_pb2 import JoinToken, Promotion, ServerConfig, SourceChoice
-from kingbus.problems import Problem, ProblemCode
-from kingbus.relay.file_content import iterate_missing_ranges
-from kingbus.servers.server_info import FILE_POSITION_MODE
-from kingbus.source.monitor.group_role import group_role_to_follow
-from kingbus.source.monitor.safety import get_semi_sync_settings_if_lossless
-from kingbus.state.backups import RegisteredBackup
-from kingbus.state.contents import FIRST_EVENT_POSITION
-from kingbus.state.gaps import follows_accepted_gap, missing_before
-from kingbus.state.hosting import judge_source_hosting
-from kingbus.state.relay_state import RelayState
+from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE, get_problem_severity
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.membership.member import Member
+from kingbus.base.pb import record_pb2
+from kingbus.base.pb.command_pb2 import JoinToken, Promotion, ServerConfig, SourceChoice
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.servers.server_info import FILE_POSITION_MODE
+from kingbus.relay.log.file_content import iterate_missing_ranges
+from kingbus.relay.source.monitor.group_role import group_role_to_follow
+from kingbus.relay.source.monitor.safety import get_semi_sync_settings_if_lossless
+from kingbus.relay.state.backups import RegisteredBackup
+from kingbus.relay.state.contents import FIRST_EVENT_POSITION
+from kingbus.relay.state.gaps import follows_accepted_gap, missing_before
+from kingbus.relay.state.hosting import judge_source_hosting
+from kingbus.relay.state.relay_state import RelayState
 
 if TYPE_CHECKING:
-    from kingbus.archive.archived_file import ArchivedFile
-    from kingbus.archive.archiver import Archiver
-    from kingbus.node.status import NodeStatus, SnapshotCatchUpProgress
-    from kingbus.replicas.connections import ReplicaStatus
-    from kingbus.replicas.server.served_properties import ClusterServerIdentity
-    from kingbus.retention.purger import ReplicaPurgeForecast
-    from kingbus.security.reloaded_files import CertificateState
-    from kingbus.source.choice.fitness import PromotionAssessment
-    from kingbus.source.status import ReceiverStatus
-    from kingbus.sql.session import BinlogEventRow
-    from kingbus.storage.at_rest import LogEncodingStatus
+    from kingbus.archive.files.archived_file import ArchivedFile
+    from kingbus.archive.node.archiver import Archiver
+    from kingbus.base.security.reloaded_files import CertificateState
+    from kingbus.cluster.node.status import NodeStatus, SnapshotCatchUpProgress
+    from kingbus.cluster.storage.at_rest import LogEncodingStatus
+    from kingbus.relay.replicas.connections import ReplicaStatus
+    from kingbus.relay.replicas.server.served_properties import ClusterServerIdentity
+    from kingbus.relay.retention.purger import ReplicaPurgeForecast
+    from kingbus.relay.source.choice.fitness import PromotionAssessment
+    from kingbus.relay.source.status import ReceiverStatus
+    from kingbus.relay.sql.session import BinlogEventRow
 
 
 def describe_channels(state: RelayState, held: Mapping[str, RelayState]) -> list[replies.ChannelData]:

@@ -5,14 +5,14 @@ from typing import Annotated, Final
 
 import trio
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies
 from kingbus.admin.api.errors import BadRequestError, NotFoundError
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import ChannelName, NonJsonReply, QueryParameter, Route
 from kingbus.admin.files.file_list import BinlogFileLister
-from kingbus.mysql.errors import MySQLError
+from kingbus.mysql.protocol.errors import MySQLError
+from kingbus.relay.accounts.roles import AdminApiRole
 
 # This limits the binlog events in one reply to a few megabytes. A client gets the following events with the `from`
 # parameter.

@@ -14,14 +14,14 @@ import trio
 
 from kingbus.admin.api import replies
 from kingbus.admin.common import views
-from kingbus.binlog.gtid import GtidSet
-from kingbus.pb.record_pb2 import FileRow
-from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.relay_state import RelayState
+from kingbus.base.pb.record_pb2 import FileRow
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.relay.state.contents import copy_protobuf_message
+from kingbus.relay.state.relay_state import RelayState
 
 if TYPE_CHECKING:
-    from kingbus.archive.archived_file import ArchivedFile
-    from kingbus.archive.archiver import Archiver
+    from kingbus.archive.files.archived_file import ArchivedFile
+    from kingbus.archive.node.archiver import Archiver
 
 
 FILES_AT_ONCE: Final = 200

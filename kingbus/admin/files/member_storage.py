@@ -6,14 +6,14 @@ from typing import Annotated, Any, Final, Literal
 
 from pydantic import BaseModel
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies
 from kingbus.admin.api.errors import ForwardedError, NotFoundError, UnavailableError, status_of
 from kingbus.admin.common.operation import QueryParameter, Route
 from kingbus.admin.files.storage import RaftIndexParameter, RaftLogInspectionOperations
-from kingbus.errors import KingbusError
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.problems import ProblemCode
+from kingbus.base.errors import KingbusError
+from kingbus.base.problems import ProblemCode
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.transport.transport import Transport
 
 STORAGE_RPC_METHOD: Final = "storage"

@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.channels.channel import Channel
@@ -19,8 +18,9 @@ from kingbus.admin.common.operation import (
     Route,
 )
 from kingbus.admin.files.binlog_files import BinlogFileRoutes, IncludeGtidsParameter
-from kingbus.retention.purger import BinlogPurger
-from kingbus.retention.replica_tracker import ReplicaStillAttachedError, UnknownReplicaError
+from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.retention.purger import BinlogPurger
+from kingbus.relay.retention.replica_tracker import ReplicaStillAttachedError, UnknownReplicaError
 
 PURGE_PATH: Final = "/binlog/purge"
 

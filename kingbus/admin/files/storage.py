@@ -13,15 +13,15 @@ from typing import Annotated, Final, Protocol
 
 import trio
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, GoneError, NotFoundError, UnavailableError
 from kingbus.admin.common.operation import QueryParameter, Route
-from kingbus.node.machine import ThreadRunner
+from kingbus.cluster.node.machine import ThreadRunner
+from kingbus.cluster.storage.errors import StorageError
 from kingbus.raft.errors import CompactedError
 from kingbus.raft.errors import UnavailableError as NotThereError
 from kingbus.raft.types import Entry
-from kingbus.storage.errors import StorageError
+from kingbus.relay.accounts.roles import AdminApiRole
 
 HASHED_PER_REQUEST_BYTES_MAX = 32 << 20
 """The maximum number of Raft log bytes that one request hashes. Hashing this much takes a fraction of a second."""

@@ -21,15 +21,6 @@ from urllib.parse import parse_qs
 
 import trio
 
-from kingbus import metrics
-from kingbus.accounts.roles import (
-    ADMIN_TOKEN_CALLER,
-    ANONYMOUS_CALLER,
-    CALLER_WITHOUT_AUTH,
-    READ_TOKEN_CALLER,
-    AdminApiCaller,
-    AdminApiRole,
-)
 from kingbus.admin.api.errors import AdminError, BadRequestError, ForbiddenError, TooLargeError, body_of
 from kingbus.admin.common.audit import REQUEST_STARTED_AUDIT_TEXT, AuditLogWriter
 from kingbus.admin.http.audit_details import format_audit_details, user_name_fields_for_path, user_names_in_body
@@ -42,12 +33,21 @@ from kingbus.admin.http.rules import (
     route_template_for_path,
 )
 from kingbus.admin.service.anonymity import mark_request_anonymous
-from kingbus.inputs.portable_json import fault_of_body
-from kingbus.inputs.user_names import mask_passwords_in_text
-from kingbus.log import get_logger
-from kingbus.pb.command_pb2 import Authentication
-from kingbus.security.requirement import NO_TLS_CONNECTION
-from kingbus.security.secrets import Secret
+from kingbus.base import metrics
+from kingbus.base.inputs.portable_json import fault_of_body
+from kingbus.base.inputs.user_names import mask_passwords_in_text
+from kingbus.base.log import get_logger
+from kingbus.base.pb.command_pb2 import Authentication
+from kingbus.base.security.requirement import NO_TLS_CONNECTION
+from kingbus.base.security.secrets import Secret
+from kingbus.relay.accounts.roles import (
+    ADMIN_TOKEN_CALLER,
+    ANONYMOUS_CALLER,
+    CALLER_WITHOUT_AUTH,
+    READ_TOKEN_CALLER,
+    AdminApiCaller,
+    AdminApiRole,
+)
 
 _log = get_logger("admin")
 

@@ -6,7 +6,7 @@ import trio
 from fastapi.responses import JSONResponse, Response
 from pydantic import BaseModel
 
-from kingbus.inputs.portable_json import portable
+from kingbus.base.inputs.portable_json import portable
 
 
 def build_success_response(data: object) -> JSONResponse:

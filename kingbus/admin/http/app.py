@@ -12,8 +12,6 @@ from fastapi.exceptions import RequestValidationError
 from fastapi.responses import HTMLResponse, JSONResponse, Response
 from starlette.exceptions import HTTPException
 
-from kingbus import metrics
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api.codes import NO_SUCH_ROUTE
 from kingbus.admin.api.errors import NotFoundError, body_of, status_of
 from kingbus.admin.api.member_requests import Forward
@@ -30,14 +28,16 @@ from kingbus.admin.http.access import (
 )
 from kingbus.admin.http.api_page import render_api_page
 from kingbus.admin.http.endpoints import add_route_for_openapi, add_route_for_serving, openapi_error_response
-from kingbus.admin.http.find_routes import BinlogSearchRoutes
 from kingbus.admin.http.page.routes import StatusPage, static_file_routes
-from kingbus.admin.http.range_routes import BinlogRangeRoutes
 from kingbus.admin.http.rules import AccessRuleTable, route_template_for_path
 from kingbus.admin.service.operations import AdminOperationRegistry
-from kingbus.errors import KingbusError
-from kingbus.inputs.portable_json import portable
-from kingbus.log import get_logger
+from kingbus.base import metrics
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.portable_json import portable
+from kingbus.base.log import get_logger
+from kingbus.recover.node.find_routes import BinlogSearchRoutes
+from kingbus.recover.node.range_routes import BinlogRangeRoutes
+from kingbus.relay.accounts.roles import AdminApiRole
 
 _log = get_logger("admin")
 

@@ -12,7 +12,7 @@ from urllib.parse import parse_qs
 from kingbus.admin.api.schema import ADDRESSES_MAX
 from kingbus.admin.common.audit import mask_url_passwords, redact_request_body
 from kingbus.admin.http.rules import READ_ONLY_HTTP_METHODS, AccessRule
-from kingbus.texts import escape_and_truncate
+from kingbus.base.texts import escape_and_truncate
 
 _ADDRESS_CHARACTERS_MAX: Final = 300
 """The length at which a server address is truncated in the audit log. Any valid host name with scheme and port is

@@ -13,19 +13,19 @@ from typing import Final, Protocol
 
 import trio
 
-from kingbus.accounts.roles import CALLER_WITHOUT_AUTH, AdminApiCaller, AdminApiRole
-from kingbus.accounts.token_verifiers import TokenAuthenticator
-from kingbus.accounts.users import FailedLoginThrottle
 from kingbus.admin.api.codes import WRONG_LOGIN
 from kingbus.admin.api.errors import UnauthorizedError
 from kingbus.admin.common.catch_up import NodeLaggingError
 from kingbus.admin.http.rules import AccessRule
 from kingbus.admin.service.anonymity import CLUSTER_NEEDS_AUTH_HINT
-from kingbus.errors import KingbusError
-from kingbus.log import get_logger
-from kingbus.pb.command_pb2 import Authentication
-from kingbus.security.requirement import ConnectionTlsProperties
-from kingbus.security.secrets import Secret
+from kingbus.base.errors import KingbusError
+from kingbus.base.log import get_logger
+from kingbus.base.pb.command_pb2 import Authentication
+from kingbus.base.security.requirement import ConnectionTlsProperties
+from kingbus.base.security.secrets import Secret
+from kingbus.relay.accounts.roles import CALLER_WITHOUT_AUTH, AdminApiCaller, AdminApiRole
+from kingbus.relay.accounts.token_verifiers import TokenAuthenticator
+from kingbus.relay.accounts.users import FailedLoginThrottle
 
 _NO_ADMINISTRATOR_HINT: Final = (
     "there is no administrator yet: auth.first-admin creates one once every member has started; "

@@ -25,10 +25,10 @@ from kingbus.admin.http.access import (
     AsgiScope,
 )
 from kingbus.admin.http.tls import SecureStream, connection_tls_details
-from kingbus.log import get_logger
-from kingbus.net.connection_limits import ConnectionSlot, close_write_side_and_drain
-from kingbus.net.socket_owner import is_from_own_user
-from kingbus.security.revocations import RevokedClientCertificates
+from kingbus.base.log import get_logger
+from kingbus.base.net.connection_limits import ConnectionSlot, close_write_side_and_drain
+from kingbus.base.net.socket_owner import is_from_own_user
+from kingbus.base.security.revocations import RevokedClientCertificates
 
 _log = get_logger("http")
 

@@ -10,7 +10,6 @@ import fastapi
 from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse, Response
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.api.replies import Reply
 from kingbus.admin.common.operation import (
@@ -21,7 +20,6 @@ from kingbus.admin.common.operation import (
     Route,
     call_with_named_arguments,
 )
-from kingbus.admin.failover.approvals import approval_change_for_request, with_address_approvals
 from kingbus.admin.http.access import CALLER_SCOPE_KEY
 from kingbus.admin.http.answers import (
     build_batched_list_response,
@@ -29,6 +27,8 @@ from kingbus.admin.http.answers import (
     build_success_response_in_thread,
 )
 from kingbus.admin.http.long_reply import run_until_client_disconnects
+from kingbus.failover.node.approvals import approval_change_for_request, with_address_approvals
+from kingbus.relay.accounts.roles import AdminApiRole
 
 _ERROR_STATUS_DESCRIPTIONS: Final = {
     400: "malformed",

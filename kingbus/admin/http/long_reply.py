@@ -10,7 +10,7 @@ from fastapi.responses import Response
 
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.http.access import AUTH_RECHECK_SCOPE_KEY, AsgiMessage, AsgiReceive, AsgiScope, AsgiSend
-from kingbus.tasks import race
+from kingbus.base.tasks import race
 
 
 class StreamedReply(Response):

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.common.operation import Route
+from kingbus.relay.accounts.roles import AdminApiRole
 
 READ_ONLY_HTTP_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 PRIMARY_CHECK_PATH_TEMPLATE: Final = "/primary/{address}"

@@ -5,20 +5,20 @@ from functools import partial
 
 import trio
 
-from kingbus import metrics
 from kingbus.admin.http.access import HEALTH_PATHS, AsgiApp, AsgiMessage, AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.http.connection import HttpConnection
 from kingbus.admin.http.pacing import DrainingListener
 from kingbus.admin.http.rules import route_template_for_path
 from kingbus.admin.http.tls import PLAIN_HTTP_REFUSAL_BODY, HttpPortTlsConfig, accept_tls_connection
-from kingbus.net.connection_limits import (
+from kingbus.base import metrics
+from kingbus.base.net.connection_limits import (
     ConnectionLimiter,
     ConnectionLimits,
     ConnectionSlot,
     close_write_side_and_drain,
 )
-from kingbus.net.sockets import BoundPort
-from kingbus.security.revocations import RevokedClientCertificates
+from kingbus.base.net.sockets import BoundPort
+from kingbus.base.security.revocations import RevokedClientCertificates
 
 HTTP_CONNECTIONS_MAX = 256
 # This limits how long pending HTTP replies may take at shutdown, because the node's whole shutdown has only 10 s.

@@ -13,13 +13,13 @@ from typing import Final
 
 import trio
 
-from kingbus import metrics
 from kingbus.admin.http.pacing import TLS_HANDSHAKE_RECORD_TYPE, HandshakePacer
-from kingbus.log import get_logger
-from kingbus.net.connection_limits import REPEATED_WARNING_INTERVAL_SECONDS, close_write_side_and_drain
-from kingbus.security import requirement
-from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTlsProperties
-from kingbus.security.revocations import RevokedClientCertificates
+from kingbus.base import metrics
+from kingbus.base.log import get_logger
+from kingbus.base.net.connection_limits import REPEATED_WARNING_INTERVAL_SECONDS, close_write_side_and_drain
+from kingbus.base.security import requirement
+from kingbus.base.security.requirement import NO_TLS_CONNECTION, ConnectionTlsProperties
+from kingbus.base.security.revocations import RevokedClientCertificates
 
 _log = get_logger("http")
 

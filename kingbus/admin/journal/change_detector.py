@@ -9,10 +9,10 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Final
 
-from kingbus.pb.command_pb2 import JournalLine
-from kingbus.problems import ProblemCode
-from kingbus.state.old_records import derive_journal_warning_code
-from kingbus.texts import escape_and_truncate
+from kingbus.base.pb.command_pb2 import JournalLine
+from kingbus.base.problems import ProblemCode
+from kingbus.base.texts import escape_and_truncate
+from kingbus.relay.state.old_records import derive_journal_warning_code
 
 JOURNAL_KIND_LEADER: Final = "leader"
 JOURNAL_KIND_MEMBER: Final = "member"

@@ -4,10 +4,10 @@ import math
 from typing import TYPE_CHECKING
 
 from kingbus.admin.journal.change_detector import JournalObservation, make_source_event
-from kingbus.pb.command_pb2 import SourceChoice
+from kingbus.base.pb.command_pb2 import SourceChoice
 
 if TYPE_CHECKING:
-    from kingbus.source.status import ReceiverStatus
+    from kingbus.relay.source.status import ReceiverStatus
 
 
 class CommitObserver:

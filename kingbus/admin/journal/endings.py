@@ -8,16 +8,16 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from kingbus.admin.health.checks.finding import Finding
+from kingbus.admin.health.report import ClusterHealthReport, read_obstacle_kind
+from kingbus.admin.health.status_rows import receiver_status_by_channel
+from kingbus.admin.health.subjects import Subject, SubjectKind
+from kingbus.admin.health.table import get_problem_kind
 from kingbus.admin.journal.change_detector import OBSOLETE, OVER, JournalObservation
-from kingbus.api_types import ClusterStatusData, SyncerStatusData
-from kingbus.health.checks.finding import Finding
-from kingbus.health.report import ClusterHealthReport, read_obstacle_kind
-from kingbus.health.status_rows import receiver_status_by_channel
-from kingbus.health.subjects import Subject, SubjectKind
-from kingbus.health.table import get_problem_kind
-from kingbus.problems import ProblemCode
-from kingbus.state.failover_obstacles import FailoverObstacleKind
-from kingbus.state.old_records import does_journal_text_name
+from kingbus.base.api_types import ClusterStatusData, SyncerStatusData
+from kingbus.base.problems import ProblemCode
+from kingbus.relay.state.failover_obstacles import FailoverObstacleKind
+from kingbus.relay.state.old_records import does_journal_text_name
 
 SETTLE_SECONDS: Final = 20.0
 """How long a leader must have watched before it would have found a lasting problem again."""

@@ -6,6 +6,10 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from kingbus.admin.health import replica_states
+from kingbus.admin.health.checks.finding import Finding, condense_findings_for_display
+from kingbus.admin.health.subjects import Subject, SubjectKind
+from kingbus.admin.health.summary import ReplicaDisplayNames
 from kingbus.admin.journal.change_detector import (
     JOURNAL_KIND_LEADER,
     JOURNAL_KIND_MEMBER,
@@ -16,21 +20,17 @@ from kingbus.admin.journal.change_detector import (
     JournalObservation,
     JournalSubjectKey,
 )
-from kingbus.api_types import ArchiveData, ClusterStatusData
-from kingbus.health import replica_states
-from kingbus.health.checks.finding import Finding, condense_findings_for_display
-from kingbus.health.subjects import Subject, SubjectKind
-from kingbus.health.summary import ReplicaDisplayNames
-from kingbus.membership.cluster import Cluster
-from kingbus.node.status import NodeStatus
-from kingbus.problems import ProblemCode
-from kingbus.state.identity import derive_server_identity
-from kingbus.state.relay_state import RelayState
-from kingbus.texts import escape_and_truncate
+from kingbus.base.api_types import ArchiveData, ClusterStatusData
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.problems import ProblemCode
+from kingbus.base.texts import escape_and_truncate
+from kingbus.cluster.node.status import NodeStatus
+from kingbus.mysql.servers.identity import derive_server_identity
+from kingbus.relay.state.relay_state import RelayState
 
 if TYPE_CHECKING:
-    from kingbus.retention.purger import ReplicaPurgeForecast
-    from kingbus.source.status import ReceiverStatus
+    from kingbus.relay.retention.purger import ReplicaPurgeForecast
+    from kingbus.relay.source.status import ReceiverStatus
 
 REPLICA_DISCONNECTED_AFTER_SECONDS: Final = 15.0
 """A replica counts as disconnected once no node has reported it for this long. This must be longer than the 5 s between

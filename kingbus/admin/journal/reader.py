@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from typing import Annotated
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.common.operation import QueryParameter, Route
-from kingbus.pb.command_pb2 import JournalLine
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.journal import JOURNAL_LINES_MAX
+from kingbus.base.pb.command_pb2 import JournalLine
+from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.journal import JOURNAL_LINES_MAX
 
 
 class JournalReader:

@@ -9,8 +9,8 @@ from typing import Final
 import trio
 
 from kingbus.admin.journal.change_detector import KIND_DATA_REPAIR, JournalObservation
-from kingbus.errors import KingbusError
-from kingbus.node.raft_driver import RaftDriver
+from kingbus.base.errors import KingbusError
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.transport.errors import CallRefusedError
 from kingbus.transport.transport import Transport
 

@@ -16,19 +16,19 @@ import trio
 
 from kingbus.admin.api import replies
 from kingbus.admin.journal.reader import select_journal_entries
-from kingbus.backoff import ExponentialBackoff
-from kingbus.inputs.addresses import INVALID_HOST_MESSAGE
-from kingbus.inputs.reasons import describe_connection_failure
-from kingbus.log import get_logger
-from kingbus.node.leadership import LeadershipTracker
-from kingbus.problems import Problem, ProblemCode
-from kingbus.security.certificate_files import set_chain_verification_flags
-from kingbus.state.relay_state import RelayState
+from kingbus.base.backoff import ExponentialBackoff
+from kingbus.base.inputs.addresses import INVALID_HOST_MESSAGE
+from kingbus.base.inputs.reasons import describe_connection_failure
+from kingbus.base.log import get_logger
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.security.certificate_files import set_chain_verification_flags
+from kingbus.cluster.node.leadership import LeadershipTracker
+from kingbus.relay.state.relay_state import RelayState
 
 if TYPE_CHECKING:
     import httpx
 
-    from kingbus.security.secrets import Secret
+    from kingbus.base.security.secrets import Secret
 
 JOURNAL_POLL_SECONDS: Final = 1.0
 RESEND_AFTER_ELECTION_SECONDS: Final = 60.0

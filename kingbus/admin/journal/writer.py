@@ -9,6 +9,7 @@ import trio
 
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common.proposals import propose
+from kingbus.admin.health.summary import ReplicaDisplayNames
 from kingbus.admin.journal import observations
 from kingbus.admin.journal.change_detector import (
     JOURNAL_KIND_LEADER,
@@ -24,21 +25,20 @@ from kingbus.admin.journal.change_detector import (
 )
 from kingbus.admin.journal.commits import CommitObserver
 from kingbus.admin.journal.endings import SETTLE_SECONDS, Evidence
-from kingbus.admin.journal.failovers import PromotionJournalObserver
 from kingbus.admin.status.examiner import ClusterHealthChecker
-from kingbus.beat import next_aligned_wakeup_time
-from kingbus.errors import KingbusError
-from kingbus.health.summary import ReplicaDisplayNames
-from kingbus.log import get_logger
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Command, JournalLines
-from kingbus.problems import ProblemCode
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.instances import list_instances
-from kingbus.state.suspects import find_server_record
+from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.errors import KingbusError
+from kingbus.base.log import get_logger
+from kingbus.base.pb.command_pb2 import Command, JournalLines
+from kingbus.base.problems import ProblemCode
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.failover.node.events import PromotionJournalObserver
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.instances import list_instances
+from kingbus.relay.state.suspects import find_server_record
 
 if TYPE_CHECKING:
-    from kingbus.retention.purger import ReplicaPurgeForecast
+    from kingbus.relay.retention.purger import ReplicaPurgeForecast
 
 CLUSTER_POLL_SECONDS: Final = 1.0
 REPLICA_CHECK_INTERVAL_SECONDS: Final = 5.0

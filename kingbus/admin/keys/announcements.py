@@ -5,10 +5,10 @@ certificates.
 import secrets
 
 from kingbus.admin.common.proposals import propose
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Command, PeerTls, ServerCertificate
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.security.secrets import ClusterKeyring
+from kingbus.base.pb.command_pb2 import Command, PeerTls, ServerCertificate
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.log.relays import RelayStateMachine
 
 
 class KeyAndCertificateAnnouncer:

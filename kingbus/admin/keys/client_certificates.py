@@ -14,9 +14,9 @@ from cryptography.hazmat.primitives.serialization import load_pem_public_key
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
-from kingbus.pb.command_pb2 import ClusterKey, IssuedCertificates
-from kingbus.security.authority import AuthorityLineage, ClientPublicKey, ClusterCertificateAuthority
-from kingbus.security.revocations import RevokedClientCertificates
+from kingbus.base.pb.command_pb2 import ClusterKey, IssuedCertificates
+from kingbus.base.security.authority import AuthorityLineage, ClientPublicKey, ClusterCertificateAuthority
+from kingbus.base.security.revocations import RevokedClientCertificates
 
 CERTIFIED_CLIENT_NAMES_MAX: Final = 1000
 """The maximum number of client names with valid TLS certificates. Each name adds up to 75 bytes to every

@@ -16,17 +16,17 @@ from pathlib import Path
 import trio
 
 from kingbus.admin.api.errors import UnavailableError
-from kingbus.broadcast import BroadcastNotification
-from kingbus.errors import KingbusError
-from kingbus.existence import path_exists
-from kingbus.log import get_logger
-from kingbus.node.machine import ThreadRunner
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import ClusterKey
-from kingbus.security.authority import AuthorityLineage, ReplacedCaCertificates, TrustedAuthorities
-from kingbus.security.secrets import ClusterKeyring, ClusterKeyWriteError, SecretError, WrongKeyError
-from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.relay_state import RelayState
+from kingbus.base.broadcast import BroadcastNotification
+from kingbus.base.errors import KingbusError
+from kingbus.base.existence import path_exists
+from kingbus.base.log import get_logger
+from kingbus.base.pb.command_pb2 import ClusterKey
+from kingbus.base.security.authority import AuthorityLineage, ReplacedCaCertificates, TrustedAuthorities
+from kingbus.base.security.secrets import ClusterKeyring, ClusterKeyWriteError, SecretError, WrongKeyError
+from kingbus.cluster.node.machine import ThreadRunner
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.state.contents import copy_protobuf_message
+from kingbus.relay.state.relay_state import RelayState
 from kingbus.transport.errors import CallRefusedError
 from kingbus.transport.transport import Transport
 

@@ -10,13 +10,13 @@ from datetime import UTC, datetime
 from typing import Protocol
 
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
-from kingbus.log import get_logger
-from kingbus.node.machine import ThreadRunner
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import ServerCertificate
-from kingbus.replicas.server.certificate import GeneratedCertificate
-from kingbus.security.secrets import WrongKeyError
-from kingbus.state.relay_state import RelayState
+from kingbus.base.log import get_logger
+from kingbus.base.pb.command_pb2 import ServerCertificate
+from kingbus.base.security.secrets import WrongKeyError
+from kingbus.cluster.node.machine import ThreadRunner
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.replicas.server.certificate import GeneratedCertificate
+from kingbus.relay.state.relay_state import RelayState
 
 _log = get_logger("admin")
 

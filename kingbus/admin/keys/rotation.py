@@ -17,7 +17,6 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError, UnavailableError
 from kingbus.admin.common.catch_up import NodeLaggingError, catch_up
@@ -32,23 +31,18 @@ from kingbus.admin.keys.client_certificates import (
     record_issued_certificate,
 )
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
-from kingbus.log import get_logger
-from kingbus.membership.cluster import Cluster
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import (
-    ClusterKey,
-    Command,
-    FormerAuthority,
-    JoinToken,
-    RevokedCertificates,
-)
-from kingbus.problems import Problem, ProblemCode
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.security.authority import ClusterCertificateAuthority, TrustedAuthorities
-from kingbus.security.revocations import RevokedClientCertificates
-from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.relay_state import RelayState
-from kingbus.texts import format_and_n_more_suffix, format_shell_arguments
+from kingbus.base.log import get_logger
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.pb.command_pb2 import ClusterKey, Command, FormerAuthority, JoinToken, RevokedCertificates
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.security.authority import ClusterCertificateAuthority, TrustedAuthorities
+from kingbus.base.security.revocations import RevokedClientCertificates
+from kingbus.base.texts import format_and_n_more_suffix, format_shell_arguments
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.contents import copy_protobuf_message
+from kingbus.relay.state.relay_state import RelayState
 
 _log = get_logger("admin")
 

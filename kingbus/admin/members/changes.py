@@ -9,7 +9,6 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
 from kingbus.admin.api.member_requests import Forward, unpacked
@@ -25,21 +24,22 @@ from kingbus.admin.common.operation import (
     Route,
 )
 from kingbus.admin.common.proposals import propose
-from kingbus.admin.failover.guards import GuardOperations
+from kingbus.admin.health.table import get_problem_kind
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.members.renewal import MemberReplacement, revoke_join_tokens_used_by_name
-from kingbus.errors import KingbusError
-from kingbus.health.table import get_problem_kind
-from kingbus.log import get_logger
-from kingbus.membership.errors import NotALearnerError, NotAVoterError
-from kingbus.membership.member import Member, normalize_url
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Command, MemberAttributes
-from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT, Problem
+from kingbus.base.errors import KingbusError
+from kingbus.base.log import get_logger
+from kingbus.base.membership.errors import NotALearnerError, NotAVoterError
+from kingbus.base.membership.member import Member, normalize_url
+from kingbus.base.pb.command_pb2 import Command, MemberAttributes
+from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT, Problem
+from kingbus.base.security.secrets import WrongKeyError
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.failover.node.guards import GuardOperations
 from kingbus.raft.errors import ProposalDroppedError
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.security.secrets import WrongKeyError
-from kingbus.state.authentication import carry_over_login_requirement
+from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.authentication import carry_over_login_requirement
 
 SET_MEMBER_ATTRIBUTES_PATH: Final = "/internal/attributes"
 _MEMBER_ROUTE_ERROR_STATUSES: Final = (*WRITE_ROUTE_ERROR_STATUSES, 410)

@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import (
     BadRequestError,
@@ -42,19 +41,20 @@ from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.client_certificates import wait_for_current_and_former_cas
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.members.changes import MemberOperations, member_list_from_state, was_member_added
-from kingbus.errors import KingbusError
-from kingbus.log import get_logger
-from kingbus.membership.cluster import ChangeKind, MemberChange
-from kingbus.membership.errors import JointConfigurationError
-from kingbus.membership.member import Member, normalize_url
-from kingbus.node.clocks import read_voters_time
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Command, JoinToken
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.security.secrets import Secret
-from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.join_tokens import describe_exceeded_token_limit
-from kingbus.texts import escape_and_truncate
+from kingbus.base.errors import KingbusError
+from kingbus.base.log import get_logger
+from kingbus.base.membership.cluster import ChangeKind, MemberChange
+from kingbus.base.membership.errors import JointConfigurationError
+from kingbus.base.membership.member import Member, normalize_url
+from kingbus.base.pb.command_pb2 import Command, JoinToken
+from kingbus.base.security.secrets import Secret
+from kingbus.base.texts import escape_and_truncate
+from kingbus.cluster.node.clocks import read_voters_time
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.contents import copy_protobuf_message
+from kingbus.relay.state.join_tokens import describe_exceeded_token_limit
 
 JOIN_RPC_METHOD: Final = "join"
 JOIN_PATH: Final = "/join"

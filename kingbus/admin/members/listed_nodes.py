@@ -22,11 +22,11 @@ from kingbus.admin.common.operation import ForwardedLeaderOperation
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.members.changes import MemberOperations
 from kingbus.admin.members.join_tokens import JoinTokenOperations
-from kingbus.errors import KingbusError
-from kingbus.membership.member import normalize_url
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Sealed
-from kingbus.security.secrets import ClusterKeyring, SecretError
+from kingbus.base.errors import KingbusError
+from kingbus.base.membership.member import normalize_url
+from kingbus.base.pb.command_pb2 import Sealed
+from kingbus.base.security.secrets import ClusterKeyring, SecretError
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.transport.errors import CallRefusedError
 
 LISTED_JOIN_RPC_METHOD: Final = "join-listed"

@@ -14,18 +14,18 @@ import trio
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError, GoneError
 from kingbus.admin.common.proposals import propose
-from kingbus.errors import KingbusError
-from kingbus.log import get_logger
-from kingbus.membership.errors import DuplicateMemberError
-from kingbus.membership.member import Member, normalize_urls
-from kingbus.node.dial_back import is_replacement_member
-from kingbus.node.discovery import CLUSTER_INFO_RPC_METHOD, PEER_QUERY_SECONDS_MAX, ClusterInfoReply
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Command, JoinToken
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.relay_state import RelayState
-from kingbus.texts import format_shell_arguments
+from kingbus.base.errors import KingbusError
+from kingbus.base.log import get_logger
+from kingbus.base.membership.errors import DuplicateMemberError
+from kingbus.base.membership.member import Member, normalize_urls
+from kingbus.base.pb.command_pb2 import Command, JoinToken
+from kingbus.base.texts import format_shell_arguments
+from kingbus.cluster.node.dial_back import is_replacement_member
+from kingbus.cluster.node.discovery import CLUSTER_INFO_RPC_METHOD, PEER_QUERY_SECONDS_MAX, ClusterInfoReply
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.contents import copy_protobuf_message
+from kingbus.relay.state.relay_state import RelayState
 from kingbus.transport.transport import Transport
 
 _log = get_logger("admin")

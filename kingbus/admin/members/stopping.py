@@ -13,15 +13,15 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies
 from kingbus.admin.common.operation import Route
-from kingbus.errors import KingbusError
-from kingbus.health.stop_turns import Intent, OtherVoter, Turn, decide_turn
-from kingbus.log import get_logger
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.problems import Problem, ProblemCode
-from kingbus.tasks import run_for_each
+from kingbus.admin.health.stop_turns import Intent, OtherVoter, Turn, decide_turn
+from kingbus.base.errors import KingbusError
+from kingbus.base.log import get_logger
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.tasks import run_for_each
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.transport.transport import Transport
 
 _log = get_logger("admin")

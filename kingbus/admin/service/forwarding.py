@@ -38,16 +38,16 @@ from kingbus.admin.common.operation import (
 )
 from kingbus.admin.common.proposals import require_command_version
 from kingbus.admin.service.anonymity import CLUSTER_NEEDS_AUTH_HINT, is_anonymous_request
-from kingbus.errors import KingbusError
-from kingbus.log import get_logger
-from kingbus.node.errors import NotLeaderError, ProposalLeadershipLostError
-from kingbus.node.raft_driver import RaftDriver
+from kingbus.base.errors import KingbusError
+from kingbus.base.log import get_logger
+from kingbus.base.tasks import race
+from kingbus.base.texts import add_channel_option_to_commands
+from kingbus.cluster.node.errors import NotLeaderError, ProposalLeadershipLostError
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.raft.errors import ProposalDroppedError
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.state.authentication import derive_cluster_authentication
-from kingbus.state.command import min_format_version_for_message
-from kingbus.tasks import race
-from kingbus.texts import add_channel_option_to_commands
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.authentication import derive_cluster_authentication
+from kingbus.relay.state.command import min_format_version_for_message
 from kingbus.transport.errors import PeerUnreachableError
 from kingbus.transport.transport import Transport
 

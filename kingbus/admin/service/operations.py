@@ -8,46 +8,32 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from kingbus.admin.api.errors import ConflictError, NotFoundError
+from kingbus.admin.channels.ahead_readers import AheadReaderOperations
 from kingbus.admin.channels.changes import ChannelOperations
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.command_reports import CommandReports
 from kingbus.admin.channels.leader_status import LeaderSourceStatusReporter
 from kingbus.admin.channels.newest_file import NewestFileReporter
-from kingbus.admin.channels.primary_reads import PrimaryReads
 from kingbus.admin.channels.servers import ListenerConfigStore, ReplicaPortOperations
 from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.channels.source_report import UnreceivedGtidReporter
 from kingbus.admin.channels.source_status import SourceStatus
+from kingbus.admin.channels.stored_source import StoredSourceSettings
 from kingbus.admin.common.audit import AuditLogWriter, LeaderAuditLogAppender
 from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import AdminOperation, operations_of_class, operations_of_objects
-from kingbus.admin.failover.ahead_readers import AheadReaderOperations
-from kingbus.admin.failover.guard_failures import GuardFailureOperations
-from kingbus.admin.failover.guards import GuardOperations
-from kingbus.admin.failover.instances import DatabaseServerOperations
-from kingbus.admin.failover.promotions import PromotionOperations
-from kingbus.admin.failover.reach import SourceProbeRpc
-from kingbus.admin.failover.reviews import ReviewOperations
-from kingbus.admin.failover.stored_source import StoredSourceSettings
-from kingbus.admin.failover.suspects import PossibleRowLossOperations
-from kingbus.admin.files.archive import ArchiveOperations
-from kingbus.admin.files.backups import BackupOperations
 from kingbus.admin.files.binlog_files import BinlogFileRoutes
 from kingbus.admin.files.member_storage import MemberStorageOperations
 from kingbus.admin.files.purges import PurgeOperations
 from kingbus.admin.files.storage import RaftLogInspectionOperations
+from kingbus.admin.health.report import AdminPortProbes
 from kingbus.admin.journal.reader import JournalReader
 from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.members.changes import MemberOperations
 from kingbus.admin.members.join_tokens import JoinTokenOperations
 from kingbus.admin.members.listed_nodes import ListedNodeAdmission
 from kingbus.admin.members.renewal import MemberReplacement
-from kingbus.admin.members.site_revision import SiteRevisionOperations
 from kingbus.admin.members.stopping import StopTurns
-from kingbus.admin.proxies.census import ProxyCensus
-from kingbus.admin.proxies.locations import list_moves
-from kingbus.admin.proxies.table import ProxyTable
-from kingbus.admin.recovery.recoveries import RecoveryOperations, RecoveryUserStore
 from kingbus.admin.service.forwarding import LeaderRequestForwarder
 from kingbus.admin.status.backlogs import BacklogMeter
 from kingbus.admin.status.cluster_status import ClusterStatusCollector
@@ -60,16 +46,30 @@ from kingbus.admin.users.changes import LeaderUserStore, UserOperations
 from kingbus.admin.users.login_watch import SourceLoginWatch
 from kingbus.admin.users.logins import AdminApiAccountChecker
 from kingbus.admin.users.source_logins import SourceLoginChecker
-from kingbus.health.report import AdminPortProbes
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.replicas.proxy.source_access import SourceProxyConnector
-from kingbus.retention.purger import BinlogPurger
-from kingbus.state.relay_state import RelayState
+from kingbus.archive.node.backups import BackupOperations
+from kingbus.archive.node.routes import ArchiveOperations
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.failover.node.guard_failures import GuardFailureOperations
+from kingbus.failover.node.guards import GuardOperations
+from kingbus.failover.node.instances import DatabaseServerOperations
+from kingbus.failover.node.promotions import PromotionOperations
+from kingbus.failover.node.proxies.census import ProxyCensus
+from kingbus.failover.node.proxies.locations import list_moves
+from kingbus.failover.node.proxies.primary_reads import PrimaryReads
+from kingbus.failover.node.proxies.table import ProxyTable
+from kingbus.failover.node.reach import SourceProbeRpc
+from kingbus.failover.node.reviews import ReviewOperations
+from kingbus.failover.node.suspects import PossibleRowLossOperations
+from kingbus.recover.node.recoveries import RecoveryOperations, RecoveryUserStore
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.replicas.proxy.source_access import SourceProxyConnector
+from kingbus.relay.retention.purger import BinlogPurger
+from kingbus.relay.state.relay_state import RelayState
+from kingbus.setup.node.site_revision import SiteRevisionOperations
 from kingbus.transport.transport import Transport
 
 if TYPE_CHECKING:
-    from kingbus.archive.checks import ArchiveVerifier
+    from kingbus.archive.node.checks import ArchiveVerifier
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

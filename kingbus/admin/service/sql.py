@@ -1,5 +1,5 @@
 """Executes administrative SQL statements, such as START REPLICA and CREATE USER, by calling the admin API's operations.
-It implements the interface in `sql.administration`, and knows nothing of SQL parsing or connections.
+It implements the interface in `relay.sql.administration`, and knows nothing of SQL parsing or connections.
 
 Each change is forwarded to the Raft leader, and returns once this node has applied it. A refusal becomes the matching
 MySQL error, or else error 1105. Passwords are hashed before they leave this node.
@@ -14,14 +14,11 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.accounts.users import RelayUserAccount, allows_native_password, build_user_record, matches_stored_password
 from kingbus.admin.api.errors import status_of
 from kingbus.admin.api.schema import ChangeSource, ChangeUsers, member_id_text
 from kingbus.admin.api.validation import validated
 from kingbus.admin.channels.source import CHANGE_SOURCE_PATH, FORGET_SOURCE_PATH, START_SOURCE_PATH, STOP_SOURCE_PATH
 from kingbus.admin.channels.source_change import apply_change_source_sql
-from kingbus.admin.failover.approvals import ApprovedAddressesChange, with_address_approvals
-from kingbus.admin.failover.instances import FILTERED_REPLICA_PATH
 from kingbus.admin.files.purges import PURGE_PATH
 from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.admin.users.changes import CHANGE_USERS_PATH
@@ -32,9 +29,13 @@ from kingbus.admin.users.plan import (
     remove_node_local_users,
     set_node_local_user_passwords,
 )
-from kingbus.errors import KingbusError
-from kingbus.mysql.auth import PasswordHashError
-from kingbus.mysql.errors import (
+from kingbus.base.errors import KingbusError
+from kingbus.base.pb.command_pb2 import ServerConfig, User
+from kingbus.cluster.node.machine import ThreadRunner
+from kingbus.failover.node.approvals import ApprovedAddressesChange, with_address_approvals
+from kingbus.failover.node.instances import FILTERED_REPLICA_PATH
+from kingbus.mysql.protocol.auth import PasswordHashError
+from kingbus.mysql.protocol.errors import (
     MySQLError,
     grant_to_unknown_user_error,
     internal_error,
@@ -46,14 +47,18 @@ from kingbus.mysql.errors import (
     unknown_binlog_file_error,
     user_operation_failed_error,
 )
-from kingbus.node.machine import ThreadRunner
-from kingbus.pb.command_pb2 import ServerConfig, User
-from kingbus.replicas.server.served_properties import ReceiverStatus
-from kingbus.sql.admin_statements import AccountSpecification, UserStatement, UserStatementKind
-from kingbus.sql.administration import ExecutingUser, SourceSettingsChange, SqlWarningNote
-from kingbus.state.accounts import ANY_HOST, account_key, get_user_account_key
-from kingbus.state.filtered_replicas import get_table_filter_user
-from kingbus.state.relay_state import RelayState
+from kingbus.relay.accounts.users import (
+    RelayUserAccount,
+    allows_native_password,
+    build_user_record,
+    matches_stored_password,
+)
+from kingbus.relay.replicas.server.served_properties import ReceiverStatus
+from kingbus.relay.sql.admin_statements import AccountSpecification, UserStatement, UserStatementKind
+from kingbus.relay.sql.administration import ExecutingUser, SourceSettingsChange, SqlWarningNote
+from kingbus.relay.state.accounts import ANY_HOST, account_key, get_user_account_key
+from kingbus.relay.state.filtered_replicas import get_table_filter_user
+from kingbus.relay.state.relay_state import RelayState
 
 _SQL_STATEMENT_BY_USER_ACTION: Final[Mapping[UserStatementKind, str]] = {
     "create": "CREATE USER",

@@ -9,9 +9,9 @@ from contextlib import closing
 from typing import Final, TypeAlias
 
 from kingbus.admin.api.reply_dates import measure_clock_difference
-from kingbus.api_types import ClusterMemberData
-from kingbus.health.report import AdminPortProbeResult, AdminPortProbes
-from kingbus.inputs.addresses import MemberUrl
+from kingbus.admin.health.report import AdminPortProbeResult, AdminPortProbes
+from kingbus.base.api_types import ClusterMemberData
+from kingbus.base.inputs.addresses import MemberUrl
 
 SECONDS_MAX: Final = 1.0
 HEALTH_REPLY_BYTES_MAX: Final = 4096

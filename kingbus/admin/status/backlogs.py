@@ -14,9 +14,9 @@ import trio
 from pydantic import TypeAdapter, ValidationError
 
 from kingbus.admin.channels.channel import Channel
-from kingbus.errors import KingbusError
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.relay.channel_log import ChannelBinlogReader
+from kingbus.base.errors import KingbusError
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.transport.transport import Transport
 
 BACKLOG_RPC_METHOD: Final = "backlog"

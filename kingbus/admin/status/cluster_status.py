@@ -12,38 +12,38 @@ from typing import TYPE_CHECKING, Final
 import trio
 from pydantic import ValidationError
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import Route
-from kingbus.admin.proxies.census import ProxyCensus, describe_proxies
-from kingbus.admin.proxies.table import ProxyReport
+from kingbus.admin.health.source_effects import BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS
+from kingbus.admin.health.status_rows import are_archive_counts_unknown
+from kingbus.admin.health.table import get_problem_kind
 from kingbus.admin.status.backlogs import BacklogMeter
 from kingbus.admin.status.differing_keys import find_differing_keys
 from kingbus.admin.status.node_health import NodeHealthCallbacks
 from kingbus.admin.status.peer_notes import PeerNote, find_clone, find_standstill, note_peers
 from kingbus.admin.status.refused_replicas import refused_login_problems
-from kingbus.errors import KingbusError
-from kingbus.health.source_effects import BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS
-from kingbus.health.status_rows import are_archive_counts_unknown
-from kingbus.health.table import get_problem_kind
-from kingbus.inputs.addresses import Address
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.problems import Problem, ProblemCode
-from kingbus.replicas.attempts import ReplicaAttachAttempt, merge_latest_attempts
-from kingbus.servers.semi_sync import would_block_commits_for_seconds
-from kingbus.state.filtered_replicas import get_table_filter_user
-from kingbus.state.identity import derive_server_identity
-from kingbus.state.instances import list_instances
-from kingbus.state.relay_state import RelayState
-from kingbus.tasks import run_for_each
-from kingbus.texts import escape_and_truncate, format_count_with_noun
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.tasks import run_for_each
+from kingbus.base.texts import escape_and_truncate, format_count_with_noun
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.failover.node.proxies.census import ProxyCensus, describe_proxies
+from kingbus.failover.node.proxies.table import ProxyReport
+from kingbus.mysql.servers.identity import derive_server_identity
+from kingbus.mysql.servers.semi_sync import would_block_commits_for_seconds
+from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.replicas.attempts import ReplicaAttachAttempt, merge_latest_attempts
+from kingbus.relay.state.filtered_replicas import get_table_filter_user
+from kingbus.relay.state.instances import list_instances
+from kingbus.relay.state.relay_state import RelayState
 from kingbus.transport.transport import Transport
 
 if TYPE_CHECKING:
-    from kingbus.replicas.connections import ReplicaStatus
-    from kingbus.retention.purger import ReplicaPurgeForecast
+    from kingbus.relay.replicas.connections import ReplicaStatus
+    from kingbus.relay.retention.purger import ReplicaPurgeForecast
 
 _BACKLOG_UNKNOWN_PROBLEM: Final = Problem(
     code=ProblemCode.REQUEST_FAILED,

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Mapping
 
-from kingbus.problems import Problem, ProblemCode
+from kingbus.base.problems import Problem, ProblemCode
 
 
 def find_differing_keys(digests: Mapping[str, Mapping[str, str]]) -> dict[str, Problem]:

@@ -12,16 +12,16 @@ import trio
 
 from kingbus.admin.api import replies
 from kingbus.admin.channels.source_status import SourceStatus as Sources
-from kingbus.admin.files.archive import ArchiveOperations
+from kingbus.admin.health.checks.examination import find_problems
+from kingbus.admin.health.checks.failed_requests import check_failed_api_requests
+from kingbus.admin.health.checks.finding import Finding
+from kingbus.admin.health.report import AdminPortProbes, ClusterHealthReport, SourceStatus, merge_newer_member_states
+from kingbus.admin.health.verdict import ClusterHealthVerdict, derive_cluster_verdict
 from kingbus.admin.status.cluster_status import ClusterStatusCollector
-from kingbus.api_types import ArchiveData, ClusterMemberData, ClusterStatusData, NodeStatusData, ServerStatusData
-from kingbus.errors import KingbusError
-from kingbus.health.checks.examination import find_problems
-from kingbus.health.checks.failed_requests import check_failed_api_requests
-from kingbus.health.checks.finding import Finding
-from kingbus.health.report import AdminPortProbes, ClusterHealthReport, SourceStatus, merge_newer_member_states
-from kingbus.health.verdict import ClusterHealthVerdict, derive_cluster_verdict
-from kingbus.texts import describe_json_error
+from kingbus.archive.node.routes import ArchiveOperations
+from kingbus.base.api_types import ArchiveData, ClusterMemberData, ClusterStatusData, NodeStatusData, ServerStatusData
+from kingbus.base.errors import KingbusError
+from kingbus.base.texts import describe_json_error
 
 CLUSTER_STATUS_PATH: Final = "/cluster/status"
 HEALTH_CACHE_SECONDS: Final = 0.5

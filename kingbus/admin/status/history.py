@@ -13,10 +13,10 @@ from pydantic import Field, FiniteFloat, ValidationError
 
 from kingbus.admin.api import replies
 from kingbus.admin.channels.channel import Channel
-from kingbus.errors import KingbusError
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.record_pb2 import FileRow
-from kingbus.tasks import run_for_each
+from kingbus.base.errors import KingbusError
+from kingbus.base.pb.record_pb2 import FileRow
+from kingbus.base.tasks import run_for_each
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.transport.transport import Transport
 
 HISTORY_RPC_METHOD: Final = "history"

@@ -6,10 +6,10 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
 from kingbus.admin.api.replies import CopyData, MeasuresData
-from kingbus.problems import Problem
-from kingbus.replicas.attempts import ReplicaAttachAttempt
-from kingbus.security.reloaded_files import CertificateState
-from kingbus.storage.at_rest import LogEncodingStatus
+from kingbus.base.problems import Problem
+from kingbus.base.security.reloaded_files import CertificateState
+from kingbus.cluster.storage.at_rest import LogEncodingStatus
+from kingbus.relay.replicas.attempts import ReplicaAttachAttempt
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,7 +8,6 @@ from typing import Annotated, Final
 
 import trio
 
-from kingbus.accounts.roles import AdminApiRole
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.codes import CATCHING_UP
 from kingbus.admin.api.errors import BadRequestError, UnavailableError, no_leader
@@ -16,14 +15,15 @@ from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.source_status import SourceStatus
 from kingbus.admin.common import views
 from kingbus.admin.common.operation import ChannelName, QueryParameter, Route
-from kingbus.admin.recovery.recoveries import RecoveryOperations
+from kingbus.admin.health.summary import describe_copy_progress
 from kingbus.admin.status.backlogs import BacklogMeter
 from kingbus.admin.status.node_health import NodeHealthCallbacks
-from kingbus.errors import KingbusError
-from kingbus.health.summary import describe_copy_progress
-from kingbus.inputs.units import parse_duration
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.relay.relays import RelayStateMachine
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.units import parse_duration
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.recover.node.recoveries import RecoveryOperations
+from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.log.relays import RelayStateMachine
 
 _LAG_QUERY_SECONDS_MAX: Final = 2.0
 _LagLimitParameter = Annotated[

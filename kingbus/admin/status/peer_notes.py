@@ -4,11 +4,11 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from kingbus.admin.api import replies
-from kingbus.health.summary import format_duration_rounded_down
-from kingbus.membership.member import Member
-from kingbus.node.status import NodeStatus
-from kingbus.problems import Problem, ProblemCode
-from kingbus.texts import escape_and_truncate
+from kingbus.admin.health.summary import format_duration_rounded_down
+from kingbus.base.membership.member import Member
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.texts import escape_and_truncate
+from kingbus.cluster.node.status import NodeStatus
 
 _ERROR_CHARACTERS_MAX: Final = 300
 

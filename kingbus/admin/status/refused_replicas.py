@@ -5,10 +5,10 @@ cannot log in.
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from kingbus.problems import Problem, ProblemCode
-from kingbus.replicas.attempts import ReplicaAttachAttempt
-from kingbus.state.retention import OldestBinlogNeededByReplica
-from kingbus.texts import format_and_n_more_suffix
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.texts import format_and_n_more_suffix
+from kingbus.relay.replicas.attempts import ReplicaAttachAttempt
+from kingbus.relay.state.retention import OldestBinlogNeededByReplica
 
 REFUSED_LOGIN_WARNING_SECONDS: Final = 300.0
 """The minimum time for which the cluster's status warns about a replica's refused login. It spans several of the

@@ -6,13 +6,13 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from kingbus.accounts.users import REPLICATION, RIGHT_MONITOR, RIGHT_PROCESS
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError
-from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.pb.command_pb2 import SourceAccount, User
-from kingbus.security.secrets import FORWARDING_PASSWORD_CIPHER_CONTEXT, ClusterKeyring, WrongKeyError
-from kingbus.state.contents import copy_protobuf_message
+from kingbus.base.inputs.table_patterns import TablePatterns
+from kingbus.base.pb.command_pb2 import SourceAccount, User
+from kingbus.base.security.secrets import FORWARDING_PASSWORD_CIPHER_CONTEXT, ClusterKeyring, WrongKeyError
+from kingbus.relay.accounts.users import REPLICATION, RIGHT_MONITOR, RIGHT_PROCESS
+from kingbus.relay.state.contents import copy_protobuf_message
 
 ALL_TABLE_LISTS_BYTES_MAX: Final = 256 << 10
 """The size limit for the `--tables` patterns of all users together, because every Raft snapshot contains them."""

@@ -8,29 +8,29 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.users import QueryForwardingAccount, parse_source_account
 from kingbus.admin.users.table_rules import TableSurvey, find_replica_risk, judge_patterns, list_outward_cascades
-from kingbus.errors import KingbusError
-from kingbus.inputs.name_patterns import WildcardNamePattern
-from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.mysql.errors import MySQLError, fatal_dump_error, source_unavailable_error
-from kingbus.pb.command_pb2 import User
-from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.relay.served_rows import ReadableBinlog
-from kingbus.replicas.proxy.source_access import SourceProxyConnector
-from kingbus.search.criteria import SearchCriteria
-from kingbus.search.search import TransactionSearch
-from kingbus.servers.foreign_keys import (
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.name_patterns import WildcardNamePattern
+from kingbus.base.inputs.table_patterns import TablePatterns
+from kingbus.base.pb.command_pb2 import User
+from kingbus.base.texts import format_shell_arguments
+from kingbus.mysql.protocol.errors import MySQLError, fatal_dump_error, source_unavailable_error
+from kingbus.mysql.servers.foreign_keys import (
     FOREIGN_KEY_COLUMNS_QUERY,
     FOREIGN_KEY_RULES_QUERY,
     HIDDEN_FOREIGN_KEY_RULE,
     ForeignKey,
     parse_foreign_keys,
 )
-from kingbus.servers.statement_link import PassThroughConnection
-from kingbus.servers.wire.driver import ClientSessionOptions
-from kingbus.statements.statement import QualifiedTableName
-from kingbus.texts import format_shell_arguments
+from kingbus.mysql.servers.statement_link import PassThroughConnection
+from kingbus.mysql.servers.wire.driver import ClientSessionOptions
+from kingbus.mysql.statements.statement import QualifiedTableName
+from kingbus.recover.search.criteria import SearchCriteria
+from kingbus.recover.search.search import TransactionSearch
+from kingbus.relay.accounts.users import QueryForwardingAccount, parse_source_account
+from kingbus.relay.log.channel_log import ChannelBinlogReader
+from kingbus.relay.log.served_rows import ReadableBinlog
+from kingbus.relay.replicas.proxy.source_access import SourceProxyConnector
 
 SOURCE_QUERY_SECONDS_MAX: Final = 10.0
 BINLOG_TABLE_SEARCH_SECONDS_MAX: Final = 4.0

@@ -16,14 +16,6 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.accounts.hosts import InvalidAccountHostError, parse_account_host, split_user_and_host
-from kingbus.accounts.roles import AdminApiRole, highest_role_for_rights, right_required_for_role
-from kingbus.accounts.users import (
-    REPLICATION,
-    allows_native_password,
-    build_user_record,
-    matches_stored_password,
-)
 from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError, UnavailableError
 from kingbus.admin.api.member_requests import Forward, unpacked
@@ -49,20 +41,23 @@ from kingbus.admin.users.plan import (
     remove_node_local_users,
     set_node_local_user_passwords,
 )
-from kingbus.errors import KingbusError
-from kingbus.inputs.logins import AWS_IAM_LOGIN
-from kingbus.inputs.table_patterns import list_widening_patterns
-from kingbus.inputs.user_names import mask_password_in_name
-from kingbus.log import get_logger
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Command, ServerConfig, SourceAccount, User, UserChanges
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.security.secrets import FORWARDING_PASSWORD_CIPHER_CONTEXT
-from kingbus.state.accounts import ANY_HOST, account_key, get_user_account_key
-from kingbus.state.command import MIN_VERSION_FOR_ACCEPTED_CASCADES
-from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.relay_state import RelayState
-from kingbus.texts import format_shell_arguments
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.logins import AWS_IAM_LOGIN
+from kingbus.base.inputs.table_patterns import list_widening_patterns
+from kingbus.base.inputs.user_names import mask_password_in_name
+from kingbus.base.log import get_logger
+from kingbus.base.pb.command_pb2 import Command, ServerConfig, SourceAccount, User, UserChanges
+from kingbus.base.security.secrets import FORWARDING_PASSWORD_CIPHER_CONTEXT
+from kingbus.base.texts import format_shell_arguments
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.accounts.hosts import InvalidAccountHostError, parse_account_host, split_user_and_host
+from kingbus.relay.accounts.roles import AdminApiRole, highest_role_for_rights, right_required_for_role
+from kingbus.relay.accounts.users import REPLICATION, allows_native_password, build_user_record, matches_stored_password
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.accounts import ANY_HOST, account_key, get_user_account_key
+from kingbus.relay.state.command import MIN_VERSION_FOR_ACCEPTED_CASCADES
+from kingbus.relay.state.contents import copy_protobuf_message
+from kingbus.relay.state.relay_state import RelayState
 
 CHANGE_USERS_PATH: Final = "/internal/users"
 FIRST_ADMIN_PATH: Final = "/internal/users/first-admin"

@@ -11,19 +11,24 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.users import QueryForwardingAccount, user_from_stored_record
 from kingbus.admin.api import replies
 from kingbus.admin.api.errors import BadRequestError
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.common.operation import ForwardedLeaderOperation
 from kingbus.admin.users.source_logins import SOURCE_TEST_LOGIN_SECONDS_MAX, describe_source_login
-from kingbus.errors import KingbusError
-from kingbus.mysql.errors import MySQLError
-from kingbus.pb.command_pb2 import User
-from kingbus.relay.channel_log import ChannelBinlogReader
-from kingbus.replicas.proxy.source_access import LoginOutcome, SourceProxyConnector, current_source_server, login_key
-from kingbus.servers.wire.driver import ClientSessionOptions
-from kingbus.source.monitor.login_check import WRONG_PASSWORD_BACKOFF_SECONDS
+from kingbus.base.errors import KingbusError
+from kingbus.base.pb.command_pb2 import User
+from kingbus.mysql.protocol.errors import MySQLError
+from kingbus.mysql.servers.wire.driver import ClientSessionOptions
+from kingbus.relay.accounts.users import QueryForwardingAccount, user_from_stored_record
+from kingbus.relay.log.channel_log import ChannelBinlogReader
+from kingbus.relay.replicas.proxy.source_access import (
+    LoginOutcome,
+    SourceProxyConnector,
+    current_source_server,
+    login_key,
+)
+from kingbus.relay.source.monitor.login_check import WRONG_PASSWORD_BACKOFF_SECONDS
 
 _OUTCOMES_PATH: Final = "/internal/users/source-logins"
 ACCEPTED_PAUSE_SECONDS: Final = 300.0

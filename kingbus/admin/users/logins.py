@@ -9,13 +9,13 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 import trio
 
-from kingbus.accounts.roles import AdminApiCaller, highest_role_for_rights
-from kingbus.accounts.users import ADMIN, REPLICATION, RelayUserAccount, UserDirectory
 from kingbus.admin.common.catch_up import NodeLaggingError
 from kingbus.admin.users.plan import list_users_for_listener
-from kingbus.mysql import auth
-from kingbus.pb.command_pb2 import ServerConfig, User
-from kingbus.security.requirement import NO_TLS_CONNECTION, ConnectionTlsProperties
+from kingbus.base.pb.command_pb2 import ServerConfig, User
+from kingbus.base.security.requirement import NO_TLS_CONNECTION, ConnectionTlsProperties
+from kingbus.mysql.protocol import auth
+from kingbus.relay.accounts.roles import AdminApiCaller, highest_role_for_rights
+from kingbus.relay.accounts.users import ADMIN, REPLICATION, RelayUserAccount, UserDirectory
 
 
 class AdminApiAccountChecker:

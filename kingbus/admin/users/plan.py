@@ -10,17 +10,17 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from kingbus.accounts.hosts import InvalidAccountHostError
-from kingbus.accounts.users import ADMIN, REPLICATION, RelayUserAccount, user_from_stored_record
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
 from kingbus.admin.users.capture import apply_tables_and_queries_as, has_tables_or_queries_as
-from kingbus.mysql.auth import PasswordHashError
-from kingbus.pb.command_pb2 import ServerConfig, TlsRequirement, User, UserChanges
-from kingbus.state.accounts import ANY_HOST, get_user_account_key
-from kingbus.state.contents import copy_protobuf_message
-from kingbus.state.relay_state import RelayState
-from kingbus.texts import format_shell_arguments
+from kingbus.base.pb.command_pb2 import ServerConfig, TlsRequirement, User, UserChanges
+from kingbus.base.texts import format_shell_arguments
+from kingbus.mysql.protocol.auth import PasswordHashError
+from kingbus.relay.accounts.hosts import InvalidAccountHostError
+from kingbus.relay.accounts.users import ADMIN, REPLICATION, RelayUserAccount, user_from_stored_record
+from kingbus.relay.state.accounts import ANY_HOST, get_user_account_key
+from kingbus.relay.state.contents import copy_protobuf_message
+from kingbus.relay.state.relay_state import RelayState
 
 USER_ACCOUNTS_MAX: Final = 1000
 """The maximum number of user accounts in a cluster. Each adds about 150 bytes to every Raft snapshot."""

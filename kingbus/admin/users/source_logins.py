@@ -7,18 +7,18 @@ from typing import Final
 
 import trio
 
-from kingbus.accounts.roles import AdminApiRole
-from kingbus.accounts.users import QueryForwardingAccount, user_from_stored_record
 from kingbus.admin.api import replies
 from kingbus.admin.common.operation import Route
-from kingbus.mysql.errors import MySQLError
-from kingbus.pb.command_pb2 import User
-from kingbus.replicas.proxy.source_access import SourceProxyConnector
-from kingbus.servers.errors import ER_ACCESS_DENIED, SourceAccountUnusableError
-from kingbus.servers.wire.driver import ClientSessionOptions
-from kingbus.state.accounts import ANY_HOST
-from kingbus.state.relay_state import RelayState
-from kingbus.tasks import run_for_each
+from kingbus.base.pb.command_pb2 import User
+from kingbus.base.tasks import run_for_each
+from kingbus.mysql.protocol.errors import MySQLError
+from kingbus.mysql.servers.errors import ER_ACCESS_DENIED, SourceAccountUnusableError
+from kingbus.mysql.servers.wire.driver import ClientSessionOptions
+from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.accounts.users import QueryForwardingAccount, user_from_stored_record
+from kingbus.relay.replicas.proxy.source_access import SourceProxyConnector
+from kingbus.relay.state.accounts import ANY_HOST
+from kingbus.relay.state.relay_state import RelayState
 
 SOURCE_TEST_LOGIN_SECONDS_MAX: Final = 5.0
 LOGIN_RESULT_CACHE_SECONDS: Final = 5.0

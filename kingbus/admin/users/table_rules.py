@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from difflib import SequenceMatcher
 from typing import Final
 
-from kingbus.errors import UnacceptedRiskError
-from kingbus.inputs.table_patterns import TablePatterns, exact_table_pattern
-from kingbus.servers.foreign_keys import ForeignKey
-from kingbus.texts import escape_and_truncate
+from kingbus.base.errors import UnacceptedRiskError
+from kingbus.base.inputs.table_patterns import TablePatterns, exact_table_pattern
+from kingbus.base.texts import escape_and_truncate
+from kingbus.mysql.servers.foreign_keys import ForeignKey
 
 ACCEPT_MISSING_TABLES: Final = "--accept-missing-tables"
 ACCEPT_CASCADES: Final = "--accept-cascades"

@@ -16,23 +16,23 @@ from typing import Final
 
 import zstandard
 
-from kingbus.archive.chunks import CHUNK_BYTES
 from kingbus.archive.errors import ArchiveError
-from kingbus.binlog.checksum import has_valid_crc
-from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import FormatDescription, decode_previous_gtids
-from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import (
+from kingbus.archive.files.chunks import CHUNK_BYTES
+from kingbus.base.texts import format_and_n_more_suffix, format_count_with_noun
+from kingbus.mysql.binlog.checksum import has_valid_crc
+from kingbus.mysql.binlog.errors import MalformedEventError
+from kingbus.mysql.binlog.event_types import EventType
+from kingbus.mysql.binlog.events import FormatDescription, decode_previous_gtids
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.header import (
     BINLOG_FILE_MAGIC,
     EVENT_HEADER_BYTES,
     FIRST_EVENT_POSITION,
     FLAG_BINLOG_IN_USE,
     EventHeader,
 )
-from kingbus.binlog.mariadb import decode_gtid_list, position_in_gtid_list
-from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
-from kingbus.texts import format_and_n_more_suffix, format_count_with_noun
+from kingbus.mysql.binlog.mariadb import decode_gtid_list, position_in_gtid_list
+from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition
 
 FILE_HEADER_EVENTS_BYTES_MAX: Final = 17 << 20
 """The maximum number of bytes read at the start of a binlog file to find its FORMAT_DESCRIPTION and PREVIOUS_GTIDS

@@ -9,23 +9,23 @@ from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from kingbus.archive.chunks import CHUNK_BYTES
 from kingbus.archive.errors import DamagedObjectError
-from kingbus.archive.file_stream import BinlogFileToPacketConverter, create_binlog_file_parser
+from kingbus.archive.files.chunks import CHUNK_BYTES
+from kingbus.archive.files.file_stream import BinlogFileToPacketConverter, create_binlog_file_parser
 from kingbus.archive.imports.files import REPLACE_FILE_HINT, BinlogFileHeaderInfo, FoundBinlogFile, ImportRefusedError
-from kingbus.binlog.errors import MalformedEventError, SourceStreamError
-from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import RotateEvent
-from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import EVENT_HEADER_BYTES, EventHeader
-from kingbus.binlog.ingest import IngestedBatch
-from kingbus.binlog.mariadb_order import format_out_of_order_domains
-from kingbus.binlog.packet_layout import PACKET_EVENT_OFFSET
-from kingbus.crc import crc32
-from kingbus.mysql.versions import parse_server_version
-from kingbus.pb.record_pb2 import FileRow
-from kingbus.relay.contents import BinlogContentSummary, summarize_batch_contents
-from kingbus.relay.served_batch import DecodedEventBatch
+from kingbus.base.crc import crc32
+from kingbus.base.pb.record_pb2 import FileRow
+from kingbus.mysql.binlog.errors import MalformedEventError, SourceStreamError
+from kingbus.mysql.binlog.event_types import EventType
+from kingbus.mysql.binlog.events import RotateEvent
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.header import EVENT_HEADER_BYTES, EventHeader
+from kingbus.mysql.binlog.ingest import IngestedBatch
+from kingbus.mysql.binlog.mariadb_order import format_out_of_order_domains
+from kingbus.mysql.binlog.packet_layout import PACKET_EVENT_OFFSET
+from kingbus.mysql.protocol.versions import parse_server_version
+from kingbus.relay.log.contents import BinlogContentSummary, summarize_batch_contents
+from kingbus.relay.log.served_batch import DecodedEventBatch
 
 
 @dataclass(slots=True, kw_only=True)

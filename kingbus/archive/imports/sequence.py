@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final
 
+from kingbus.archive.files.origin import offset_binlog_name
+from kingbus.archive.files.verify import abbreviate_gtids
 from kingbus.archive.imports.files import (
     REPLACE_FILE_HINT,
     BinlogFileHeaderInfo,
@@ -22,14 +24,12 @@ from kingbus.archive.imports.files import (
     compare_stream_lengths,
 )
 from kingbus.archive.imports.scan import ScannedBinlogFile, read_and_verify_binlog_file
-from kingbus.archive.origin import offset_binlog_name
-from kingbus.archive.verify import abbreviate_gtids
-from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import FIRST_EVENT_POSITION
-from kingbus.binlog.mariadb_gtid import split_domain_server_key
-from kingbus.binlog.mariadb_order import last_sequence_by_server
-from kingbus.mysql.versions import server_flavor_of
-from kingbus.texts import format_and_n_more_suffix, quote_shell_word
+from kingbus.base.texts import format_and_n_more_suffix, quote_shell_word
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
+from kingbus.mysql.binlog.mariadb_gtid import split_domain_server_key
+from kingbus.mysql.binlog.mariadb_order import last_sequence_by_server
+from kingbus.mysql.protocol.versions import server_flavor_of
 
 GAP_BETWEEN_FILES_SECONDS_MAX: Final = 3600
 """For imported binlog files without GTIDs: the longest accepted time between the end of one file and the start of the

@@ -16,34 +16,34 @@ from uuid import UUID
 
 import trio
 
-from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.backup_lists import find_backup_list_keys
-from kingbus.archive.catalogue import ArchivedFileCatalogue
 from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
-from kingbus.archive.file_notes import encode_search_summary
-from kingbus.archive.file_upload import FileUpload
-from kingbus.archive.imports.files import ImportRefusedError, compare_stream_lengths
-from kingbus.archive.imports.scan import ScannedBinlogFile
-from kingbus.archive.imports.sequence import diff_previous_gtids
-from kingbus.archive.origin import RestoreMetadata, compress_file_names_to_ranges, offset_binlog_name
-from kingbus.archive.pieces import (
+from kingbus.archive.files.archived_file import ArchivedFile
+from kingbus.archive.files.backup_lists import find_backup_list_keys
+from kingbus.archive.files.catalogue import ArchivedFileCatalogue
+from kingbus.archive.files.file_notes import encode_search_summary
+from kingbus.archive.files.file_upload import FileUpload
+from kingbus.archive.files.origin import RestoreMetadata, compress_file_names_to_ranges, offset_binlog_name
+from kingbus.archive.files.pieces import (
     MID_TRANSACTION_MERGE_LEVEL,
     PARTIAL_UPLOAD_OBJECT_BYTES_MAX,
     BinlogPiece,
     BinlogPieceSet,
     decode_partial_upload_object,
 )
+from kingbus.archive.files.verify import find_catalogue_faults
+from kingbus.archive.imports.files import ImportRefusedError, compare_stream_lengths
+from kingbus.archive.imports.scan import ScannedBinlogFile
+from kingbus.archive.imports.sequence import diff_previous_gtids
 from kingbus.archive.store import Store
-from kingbus.archive.verify import find_catalogue_faults
-from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.binlog.mariadb_gtid import MARIADB
-from kingbus.mysql.versions import server_flavor_of
-from kingbus.pb.command_pb2 import ReceiverSession
-from kingbus.servers.server_info import FILE_POSITION_MODE, GTID_MODE
-from kingbus.state.by_position import PRE_GTID_MODE_GTIDS_KEY, settings_for_next_connection
-from kingbus.state.identity import derive_server_identity
-from kingbus.texts import quote_shell_word
-from kingbus.threads import BlockingCallRunner
+from kingbus.base.pb.command_pb2 import ReceiverSession
+from kingbus.base.texts import quote_shell_word
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.mysql.binlog.gtid import GtidSet, format_gtid
+from kingbus.mysql.binlog.mariadb_gtid import MARIADB
+from kingbus.mysql.protocol.versions import server_flavor_of
+from kingbus.mysql.servers.identity import derive_server_identity
+from kingbus.mysql.servers.server_info import FILE_POSITION_MODE, GTID_MODE
+from kingbus.relay.state.by_position import PRE_GTID_MODE_GTIDS_KEY, settings_for_next_connection
 
 IMPORTED_FILES_EPOCH: Final = 1
 OTHER_ARCHIVE_HINT: Final = "name an empty directory or prefix with --to"

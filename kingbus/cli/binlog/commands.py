@@ -7,10 +7,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from kingbus.api_types import PurgeBinlogs
+from kingbus.base.api_types import PurgeBinlogs
 from kingbus.cli.binlog.event_rows import decode_rows, show_rows
 from kingbus.cli.binlog.export import export
-from kingbus.cli.binlog.find import find
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
@@ -32,6 +31,7 @@ from kingbus.cli.common.output import (
     show_json,
     show_table,
 )
+from kingbus.recover.commands.find import find
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -134,7 +134,7 @@ def warning_about_unpurged_files(to: str, files: Sequence[str]) -> str:
 
 def _warn_of_two_readings(text: str) -> bool:
     """Warn and return True if the time of --before means another moment in this machine's zone than in UTC."""
-    from kingbus.search.times import LocalTimeZone, TimeParseError, parse_time
+    from kingbus.base.inputs.times import LocalTimeZone, TimeParseError, parse_time
 
     now = datetime.now(UTC)
     try:

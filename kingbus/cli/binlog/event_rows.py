@@ -3,9 +3,9 @@
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
+from kingbus.base.inputs.units import format_size
 from kingbus.cli.common.output import print_stdout
-from kingbus.inputs.units import format_size
-from kingbus.mysql.versions import parse_server_version
+from kingbus.mysql.protocol.versions import parse_server_version
 
 READ_BUFFER_BYTES: Final = 1 << 20
 DECODED_EVENT_BYTES_MAX: Final = 16 << 20
@@ -20,7 +20,7 @@ def decode_rows(events: Sequence[dict[str, Any]], read: BinlogReadFunction, *, g
     """Read each listed binlog event with `read`, decode its changed rows, and store them in the event's dict under the
     key `rows`. The value is None for events other than row events.
     """
-    from kingbus.rows.decoded_rows import RowDecoder
+    from kingbus.mysql.rows.decoded_rows import RowDecoder
 
     has_crc, is_mariadb = _detect_checksum_and_flavor(read)
     decoder = RowDecoder(crc=has_crc, is_mariadb=is_mariadb)
@@ -40,10 +40,10 @@ def _detect_checksum_and_flavor(read: BinlogReadFunction) -> tuple[bool, bool]:
     The file's FORMAT_DESCRIPTION event shows both. If that event is no longer stored, the checksum of the first stored
     event is tested instead.
     """
-    from kingbus.binlog.checksum import has_valid_crc
-    from kingbus.binlog.event_types import EventType
-    from kingbus.binlog.events import FormatDescription
-    from kingbus.binlog.header import FIRST_EVENT_POSITION, EventHeader
+    from kingbus.mysql.binlog.checksum import has_valid_crc
+    from kingbus.mysql.binlog.event_types import EventType
+    from kingbus.mysql.binlog.events import FormatDescription
+    from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION, EventHeader
 
     start = read(FIRST_EVENT_POSITION, FORMAT_DESCRIPTION_BYTES_MAX)
     if not start:

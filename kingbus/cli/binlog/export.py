@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from kingbus.base.gtid_texts import shorten_gtid_sets
+from kingbus.base.texts import format_count_with_noun
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import as_usage_error
 from kingbus.cli.common.option_values import require_data_dir_with_key_file
@@ -22,12 +24,10 @@ from kingbus.cli.common.options import (
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, report_change, show_table
 from kingbus.cli.common.progress_bar import show_progress_bar
-from kingbus.gtid_texts import shorten_gtid_sets
-from kingbus.texts import format_count_with_noun
 
 if TYPE_CHECKING:
-    from kingbus.binlog.gtid import GtidSet
     from kingbus.cli.binlog.export_writer import BinlogExportSource
+    from kingbus.mysql.binlog.gtid import GtidSet
 
 _EXPORT_RESULT_COLUMNS = {"name": "FILE", "size": "SIZE", "outcome": "OUTCOME", "open": "OPEN"}
 
@@ -78,7 +78,7 @@ def export(
 
 
 def _parse_gtid_option(text: str) -> GtidSet | None:
-    from kingbus.binlog.gtid import GtidSet, MalformedGtidSetError
+    from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
 
     if not text:
         return None

@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.durable_files import open_with_mode_0640, sync_directory
-from kingbus.errors import KingbusError
-from kingbus.existence import path_exists
+from kingbus.base.durable_files import open_with_mode_0640, sync_directory
+from kingbus.base.errors import KingbusError
+from kingbus.base.existence import path_exists
+from kingbus.mysql.binlog.gtid import GtidSet
 
 EXPORT_READ_BYTES: Final = 4 << 20
 """How many bytes of a binlog file an export reads at a time. This is the most that the admin API returns

@@ -7,15 +7,15 @@ from typing import TYPE_CHECKING, Self
 
 import trio
 
-from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.binlog.export_writer import ExportableFile, ExportError
 from kingbus.cli.common.output import print_stderr
+from kingbus.mysql.binlog.gtid import GtidSet
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
-    from kingbus.relay.channel_log import ChannelBinlogReader
-    from kingbus.relay.relays import RelayStateMachine
-    from kingbus.storage.log import RaftLogStore
+    from kingbus.cluster.storage.log import RaftLogStore
+    from kingbus.relay.log.channel_log import ChannelBinlogReader
+    from kingbus.relay.log.relays import RelayStateMachine
 
 
 class RunningNodeBinlogFiles:
@@ -79,11 +79,11 @@ class DataDirectoryBinlogFiles:
         self._relay: ChannelBinlogReader
 
     def __enter__(self) -> Self:
-        from kingbus.relay.relays import RelayStateMachine
-        from kingbus.storage.directory import DataDirectory
-        from kingbus.storage.log import RaftLogStore
-        from kingbus.storage.log_keys import load_log_keys_from_file
-        from kingbus.storage.state_store import StateStore
+        from kingbus.cluster.storage.directory import DataDirectory
+        from kingbus.cluster.storage.log import RaftLogStore
+        from kingbus.cluster.storage.log_keys import load_log_keys_from_file
+        from kingbus.cluster.storage.state_store import StateStore
+        from kingbus.relay.log.relays import RelayStateMachine
 
         with ExitStack() as stack:
             directory = stack.enter_context(DataDirectory.open_existing(self._path))
@@ -134,8 +134,8 @@ class DataDirectoryBinlogFiles:
 
     def files(self) -> list[ExportableFile]:
         from kingbus.admin.common.views import is_binlog_file_complete
-        from kingbus.relay.file_content import count_stored_bytes
-        from kingbus.state.gaps import missing_before
+        from kingbus.relay.log.file_content import count_stored_bytes
+        from kingbus.relay.state.gaps import missing_before
 
         state = self._relay.state
         return [
@@ -155,7 +155,7 @@ class DataDirectoryBinlogFiles:
         return self._relay.state.executed
 
     def read_file_range(self, name: str, offset: int, size_max: int) -> bytes:
-        from kingbus.relay.file_content import read_chunk
+        from kingbus.relay.log.file_content import read_chunk
 
         chunk = trio.run(read_chunk, self._relay, name, offset, size_max)
         if chunk is None:
@@ -181,7 +181,7 @@ def _apply_committed_entries(relays: RelayStateMachine, log: RaftLogStore) -> No
 
 
 def _has_unapplied_batch(relays: RelayStateMachine, log: RaftLogStore, channel: int) -> bool:
-    from kingbus.state.command import try_decode_event_batch
+    from kingbus.relay.state.command import try_decode_event_batch
 
     for index in range(relays.applied_index + 1, log.last_index() + 1):
         decoded = try_decode_event_batch(log.read(index, index + 1, 0)[0].data)

@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from kingbus.api_types import ClientCertificateData, IssueCertificate, RevokeCertificate
+from kingbus.base.api_types import ClientCertificateData, IssueCertificate, RevokeCertificate
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.option_values import create_private_file, parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption

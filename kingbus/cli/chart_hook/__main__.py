@@ -5,10 +5,10 @@ import os
 import sys
 from contextlib import closing
 
+from kingbus.base.errors import KingbusError
 from kingbus.cli.chart_hook.kubernetes import Namespace
 from kingbus.cli.chart_hook.release import Release
 from kingbus.cli.chart_hook.steps import prepare
-from kingbus.errors import KingbusError
 
 
 def parse_release(arguments: list[str]) -> Release:

@@ -8,8 +8,8 @@ from typing import Any, Final, Literal, Self
 
 import httpx
 
-from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import Address
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import Address
 
 Kind = Literal["secrets", "configmaps", "persistentvolumeclaims", "statefulsets"]
 

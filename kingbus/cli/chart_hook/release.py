@@ -7,9 +7,9 @@ from enum import Enum, auto
 from string import ascii_letters
 from typing import Any, Final, Self
 
-from kingbus.config import parse_text
+from kingbus.base.errors import ConfigError, KingbusError
+from kingbus.daemon.config import parse_text
 from kingbus.daemon.configured.initial import find_source_config_problems
-from kingbus.errors import ConfigError, KingbusError
 
 CLUSTER_KEY: Final = "cluster-key"
 ADMIN_TOKEN: Final = "admin-token"

@@ -11,6 +11,9 @@ from typing import Final
 
 from kingbus.admin.api.client import AdminApiError, AdminClient, NodeWaitingError, raise_if_waiting
 from kingbus.admin.api.client_tls import ClientTls
+from kingbus.base.durable_files import replace_file_atomically
+from kingbus.base.security.authority import all_ca_generations_pem
+from kingbus.base.security.secrets import ClusterKeyring, SecretError, read_token_file
 from kingbus.cli.chart_hook.kubernetes import Namespace
 from kingbus.cli.chart_hook.release import (
     ADMIN_TOKEN,
@@ -25,9 +28,6 @@ from kingbus.cli.chart_hook.release import (
     choose_member,
 )
 from kingbus.cli.common.output import print_stderr
-from kingbus.durable_files import replace_file_atomically
-from kingbus.security.authority import all_ca_generations_pem
-from kingbus.security.secrets import ClusterKeyring, SecretError, read_token_file
 
 _CA_FILE: Final = "ca.pem"
 _STATUS_SECONDS_MAX: Final = 10.0

@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from kingbus.api_types import HashData, LogExtentData, NodeStatusData, StateHashData
+from kingbus.base.api_types import HashData, LogExtentData, NodeStatusData, StateHashData
+from kingbus.base.errors import REPLACE_MEMBER_ADVICE, KingbusError
+from kingbus.base.problems import ProblemCode
+from kingbus.base.progress import ProgressBarUpdate
 from kingbus.cli.cluster.await_stop import await_stop
 from kingbus.cli.cluster.upgrade_check import upgrade_check
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.output import print_stdout, show_json
 from kingbus.cli.common.progress_bar import show_progress_bar
-from kingbus.errors import REPLACE_MEMBER_ADVICE, KingbusError
-from kingbus.problems import ProblemCode
-from kingbus.procedures.progress import ProgressBarUpdate
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient

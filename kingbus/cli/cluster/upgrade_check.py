@@ -8,14 +8,19 @@ from typing import TYPE_CHECKING, Any
 import typer
 
 from kingbus import __version__
+from kingbus.admin.health.source_effects import find_refused_login_problem
+from kingbus.admin.health.stoppable import (
+    MemberUpgradeState,
+    build_upgrade_table_rows,
+    describe_member,
+    mark_lagging_members,
+)
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.units import format_size
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stdout, show_json, show_table
-from kingbus.errors import KingbusError
-from kingbus.health.source_effects import find_refused_login_problem
-from kingbus.health.stoppable import MemberUpgradeState, build_upgrade_table_rows, describe_member, mark_lagging_members
-from kingbus.inputs.units import format_size
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -37,7 +42,7 @@ def upgrade_check(
 
     Exits with 1 if any member cannot be stopped.
     """
-    from kingbus.node.lag import CAUGHT_UP_LAG_THRESHOLD_SECONDS
+    from kingbus.cluster.node.lag import CAUGHT_UP_LAG_THRESHOLD_SECONDS
 
     members = _fetch_member_states(admin, token_file)
     if len({each.applied_index for each in members} - {None}) > 1:

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING
 
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
 from kingbus.admin.api.codes import CATCHING_UP
-from kingbus.api_types import ClusterMemberData
-from kingbus.background import run_in_daemon_thread
+from kingbus.base.api_types import ClusterMemberData
+from kingbus.base.background import run_in_daemon_thread
+from kingbus.base.errors import KingbusError
+from kingbus.base.net import resolver
 from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.output import print_stderr
-from kingbus.errors import KingbusError
-from kingbus.net import resolver
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient

@@ -7,15 +7,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
+from kingbus.base.inputs.values import quote_unless_password
+from kingbus.base.net import resolver
+from kingbus.base.texts import quote_shell_word
 from kingbus.cli.common import logins
 from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import read_token_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, GuessedUrl, StoredLoginUrl
 from kingbus.cli.common.trust import build_admin_tls_settings, current_https_options, has_ca_option
-from kingbus.inputs.values import quote_unless_password
-from kingbus.net import resolver
-from kingbus.texts import quote_shell_word
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -53,8 +53,8 @@ def create_admin_client(
       down. Commands about one specific node set `asks_others` to False.
     """
     from kingbus.admin.api.client import AdminApiError, AdminClient
+    from kingbus.base.security.secrets import Secret
     from kingbus.cli.common.member_client import MemberFailoverAdminClient
-    from kingbus.security.secrets import Secret
 
     if not is_http_url(admin):
         raise UsageError(f"{quote_unless_password(admin)} is not an admin URL: write http://HOST:PORT")

@@ -4,11 +4,11 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.texts import add_channel_option_to_commands, escape_and_truncate, format_instance_add_command
 from kingbus.cli.common.work_left import START_LISTENER_COMMAND
-from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import Address
-from kingbus.state.identity import derive_server_identity
-from kingbus.texts import add_channel_option_to_commands, escape_and_truncate, format_instance_add_command
+from kingbus.mysql.servers.identity import derive_server_identity
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -46,8 +46,8 @@ def list_steps_for_replicas(
 def _list_steps_in_channel(
     api: AdminClient, name: str, channel: str, hosts: dict[str, str], leaving: Collection[str]
 ) -> Iterator[str]:
-    from kingbus.procedures.channel import attachment
-    from kingbus.servers.dialect import ReplicationSqlDialect
+    from kingbus.mysql.servers import attachment
+    from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 
     sources = api.get_binlog_server_nodes(channel=channel, seconds=_REPLY_SECONDS_MAX)
     source = api.get_binlog_syncer_status(channel=channel, seconds=_REPLY_SECONDS_MAX)

@@ -7,9 +7,9 @@ Fields that do not apply are left out, while `--json` prints every field.
 from collections.abc import Mapping
 from typing import Any, Final
 
-from kingbus.health.status_rows import are_archive_counts_unknown, describe_failover_readiness
-from kingbus.health.summary import format_duration_rounded_down
-from kingbus.texts import format_count_with_noun
+from kingbus.admin.health.status_rows import are_archive_counts_unknown, describe_failover_readiness
+from kingbus.admin.health.summary import format_duration_rounded_down
+from kingbus.base.texts import format_count_with_noun
 
 ApiStatusData = Mapping[str, Any]
 

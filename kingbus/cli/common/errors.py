@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from kingbus.errors import KingbusError
+from kingbus.base.errors import KingbusError
 
 
 class UsageError(KingbusError):

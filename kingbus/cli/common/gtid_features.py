@@ -2,8 +2,8 @@
 
 from typing import TYPE_CHECKING
 
-from kingbus.errors import KingbusError
-from kingbus.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
+from kingbus.base.errors import KingbusError
+from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient

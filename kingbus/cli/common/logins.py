@@ -13,13 +13,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import urlsplit
 
+from kingbus.base.durable_files import replace_file_atomically
+from kingbus.base.security.file_permissions import is_private_file, make_private_hint
 from kingbus.cli.common.cluster_identity import ClusterIdentity
 from kingbus.cli.common.errors import UsageError
-from kingbus.durable_files import replace_file_atomically
-from kingbus.security.file_permissions import is_private_file, make_private_hint
 
 if TYPE_CHECKING:
-    from kingbus.api_types import MemberData
+    from kingbus.base.api_types import MemberData
 
 LOGINS_FILE_NAME = "logins.json"
 LOGINS_PATH_ENV_VARIABLE = "KINGBUS_LOGINS"

@@ -11,13 +11,13 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+from kingbus.base.errors import KingbusError
+from kingbus.base.existence import folder_exists
+from kingbus.base.inputs.addresses import MemberUrl
+from kingbus.base.security.login_files import read_login_file
+from kingbus.base.security.secrets import Secret
 from kingbus.cli.common.logins import StoredClusterLogin
 from kingbus.cli.common.trust import derive_authorities, read_ca_certificates
-from kingbus.errors import KingbusError
-from kingbus.existence import folder_exists
-from kingbus.inputs.addresses import MemberUrl
-from kingbus.security.login_files import read_login_file
-from kingbus.security.secrets import Secret
 
 NODE_FOLDER: Final = Path("/etc/kingbus")
 NODE_CONFIG_ENV_VARIABLE: Final = "KINGBUS_NODE_CONFIG"
@@ -59,7 +59,7 @@ def has_node_at(url: str) -> bool:
     """Tell whether this machine's configuration shows that its node should answer at a loopback URL."""
     if not os.access(NODE_FOLDER, os.X_OK):
         return False
-    from kingbus.config import installed, load
+    from kingbus.daemon.config import installed, load
 
     with suppress(KingbusError, OSError):
         config, wanted = load(Path("/", installed.NODE_CONFIG)), MemberUrl.parse(url).address
@@ -79,8 +79,8 @@ def read_machine_login() -> MachineLogin | None:
 
 
 def _read(root: Path, config_file: Path | None) -> MachineLogin | None:
-    from kingbus.config.loading import load_sections
-    from kingbus.procedures.setup.folder.bundle import GUARD_CA, GUARD_TOKEN, NODE_CONFIG
+    from kingbus.daemon.config.loading import load_sections
+    from kingbus.setup.folder.bundle import GUARD_CA, GUARD_TOKEN, NODE_CONFIG
 
     config = load_sections(config_file or root / NODE_CONFIG, _LOGIN_KEYS)
     own, auth = config.admin_url, config.auth

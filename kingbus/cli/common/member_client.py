@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Any
 from kingbus.admin.api.client import AdminApiError, AdminClient, CertificateError, NodeWaitingError, NoReplyError
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
 from kingbus.admin.api.codes import CATCHING_UP
-from kingbus.background import run_in_daemon_thread
+from kingbus.base.background import run_in_daemon_thread
+from kingbus.base.problems import CLOCK_CUTS_OFF_SECONDS
+from kingbus.base.texts import quote_shell_word
 from kingbus.cli.common import logins
 from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.output import print_stderr
-from kingbus.problems import CLOCK_CUTS_OFF_SECONDS
-from kingbus.texts import quote_shell_word
 
 if TYPE_CHECKING:
-    from kingbus.api_types import ClusterMemberData
+    from kingbus.base.api_types import ClusterMemberData
 
 GREET_SECONDS_MAX = 3.0
 _HEAD_START_SECONDS = 1.0

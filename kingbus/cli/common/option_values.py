@@ -8,18 +8,18 @@ from typing import TYPE_CHECKING
 
 import typer
 
+from kingbus.base.inputs.passwords import PASSWORD_TOO_LONG_MESSAGE, is_password_too_long
+from kingbus.base.inputs.places import Place
+from kingbus.base.inputs.units import parse_duration, parse_whole_seconds
+from kingbus.base.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, name_contains_password
+from kingbus.base.inputs.values import parse_integer
+from kingbus.base.texts import is_valid_utf8
 from kingbus.cli.common.errors import UsageError, as_usage_error
-from kingbus.inputs.passwords import PASSWORD_TOO_LONG_MESSAGE, is_password_too_long
-from kingbus.inputs.places import Place
-from kingbus.inputs.units import parse_duration, parse_whole_seconds
-from kingbus.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, name_contains_password
-from kingbus.inputs.values import parse_integer
-from kingbus.texts import is_valid_utf8
 
 if TYPE_CHECKING:
     from datetime import datetime, tzinfo
 
-    from kingbus.security.secrets import Secret
+    from kingbus.base.security.secrets import Secret
 
 
 def _adapt_parser_for_typer(parse: Callable[[object], int]) -> Callable[[object], int]:
@@ -48,7 +48,7 @@ def password(file: Path | None, variable: str, option: str = "--password-file") 
     """Read a password from `file`, or from the environment variable if no file is given. Return None if
     neither is set.
     """
-    from kingbus.security.secrets import SecretError, read_secret_file
+    from kingbus.base.security.secrets import SecretError, read_secret_file
 
     if file is None:
         text = os.environ.get(variable)
@@ -70,8 +70,8 @@ def require_password(file: Path | None, variable: str) -> str:
 
 def parse_login_option(option: str, login: str) -> str:
     """Return the way to log in that `option` names. Raises UsageError."""
-    from kingbus.inputs.logins import LOGINS
-    from kingbus.inputs.values import parse_choice
+    from kingbus.base.inputs.logins import LOGINS
+    from kingbus.base.inputs.values import parse_choice
 
     with as_usage_error(option):
         return parse_choice(login, LOGINS)
@@ -87,8 +87,8 @@ def reject_password_in_user_name(option: str, name: str, given: str | None) -> N
 
 def read_token_option(token_file: Path | None) -> Secret | None:
     """Read the token from a token file; return None if no file is given. Raises UsageError."""
-    from kingbus.security.login_files import FileSecret
-    from kingbus.security.secrets import SecretError, read_token_file
+    from kingbus.base.security.login_files import FileSecret
+    from kingbus.base.security.secrets import SecretError, read_token_file
 
     with as_usage_error("--token-file:", SecretError):
         return FileSecret(read_token_file(token_file), token_file) if token_file is not None else None
@@ -96,7 +96,7 @@ def read_token_option(token_file: Path | None) -> Secret | None:
 
 def parse_time_option(option: str, text: str, zone: tzinfo | None = None) -> datetime:
     """Parse the time given for an option. A time without a zone is taken to be in `zone`, by default this machine's."""
-    from kingbus.search.times import LocalTimeZone, TimeParseError, parse_time
+    from kingbus.base.inputs.times import LocalTimeZone, TimeParseError, parse_time
 
     try:
         return parse_time(text, zone=zone or LocalTimeZone())

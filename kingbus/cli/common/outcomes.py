@@ -9,7 +9,7 @@ from enum import IntEnum
 
 import typer
 
-from kingbus.errors import KingbusError
+from kingbus.base.errors import KingbusError
 
 
 class ExitCode(IntEnum):

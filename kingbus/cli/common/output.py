@@ -4,8 +4,8 @@ import json
 import sys
 from collections.abc import Mapping, Sequence
 
-from kingbus.gtid_texts import shorten_gtid_sets
-from kingbus.texts import escape_to_one_line
+from kingbus.base.gtid_texts import shorten_gtid_sets
+from kingbus.base.texts import escape_to_one_line
 
 
 def print_stdout(*lines: str) -> None:

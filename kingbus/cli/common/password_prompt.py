@@ -16,13 +16,13 @@ from typing import Final
 
 import typer
 
-from kingbus.background import run_in_daemon_thread
+from kingbus.base.background import run_in_daemon_thread
+from kingbus.base.errors import KingbusError
+from kingbus.base.security.secrets import Secret
+from kingbus.base.texts import escape_to_one_line
 from kingbus.cli.common.errors import UsageError
-from kingbus.errors import KingbusError
-from kingbus.security.secrets import Secret
-from kingbus.servers.errors import ServerRefusedError
-from kingbus.servers.server import OperatorAccount
-from kingbus.texts import escape_to_one_line
+from kingbus.mysql.servers.errors import ServerRefusedError
+from kingbus.mysql.servers.server import OperatorAccount
 
 _LOGIN_DENIED_CODES: Final = frozenset((1045, 1698))
 _TERMINAL_LINE_BYTES_MAX: Final = 4095

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from kingbus.procedures.progress import ProgressBarUpdate
-from kingbus.texts import escape_to_one_line
+from kingbus.base.progress import ProgressBarUpdate
+from kingbus.base.texts import escape_to_one_line
 
 
 @contextmanager

@@ -3,8 +3,8 @@
 import re
 from urllib.parse import unquote, urlsplit
 
+from kingbus.base.inputs.addresses import SOURCE_PORT, validate_host_name
 from kingbus.cli.common.errors import UsageError, as_usage_error
-from kingbus.inputs.addresses import SOURCE_PORT, validate_host_name
 
 SERVER_URL_FORMAT_TEXT = "mysql://USER@HOST:PORT or mariadb://USER@HOST:PORT"
 

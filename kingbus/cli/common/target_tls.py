@@ -12,16 +12,16 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from kingbus.base.errors import KingbusError
 from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.trust import (
     add_options_beside,
     make_value_storing_option_factory,
     read_ca_certificates,
 )
-from kingbus.errors import KingbusError
 
 if TYPE_CHECKING:
-    from kingbus.servers.login_policy import LoginPolicy
+    from kingbus.mysql.servers.login_policy import LoginPolicy
 
 _REPLY_SECONDS_MAX: Final = 2.0
 _TARGET_TLS_MODES: Final = ("preferred", "required", "verify-ca", "verify-identity")
@@ -85,8 +85,8 @@ def build_database_login_tls_policy() -> LoginPolicy:
     """Build the TLS settings for logging in to database servers from --target-tls and --target-tls-ca. Raises
     UsageError.
     """
-    from kingbus.inputs.values import parse_choice
-    from kingbus.servers.login_policy import LoginPolicy
+    from kingbus.base.inputs.values import parse_choice
+    from kingbus.mysql.servers.login_policy import LoginPolicy
 
     ca = Path(_current_tls_options.target_tls_ca) if _current_tls_options.target_tls_ca else None
     default = "preferred" if ca is None else "verify-ca"

@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from kingbus.base.existence import path_exists
 from kingbus.cli.common.errors import UsageError, as_usage_error
-from kingbus.existence import path_exists
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client_tls import ClientTls
+    from kingbus.base.security.secrets import ClusterKeyring
     from kingbus.cli.common.logins import StoredClusterLogin
-    from kingbus.security.secrets import ClusterKeyring
 
 
 @dataclass(slots=True)
@@ -119,7 +119,7 @@ def build_admin_tls_settings(
     the CA derived from a cluster key in `key_files`. `data_dir` belongs to the node that uses those files.
     """
     from kingbus.admin.api.client_tls import ClientTls
-    from kingbus.security.secrets import Secret
+    from kingbus.base.security.secrets import Secret
 
     certificate, key = _read_client_certificate()
     if not certificate and login is not None:
@@ -141,7 +141,7 @@ def build_admin_tls_settings(
 
 def derive_authorities(key_file: Path, data_dir: Path | None) -> str:
     """Return the CA certificates that follow from a cluster key file, as PEM."""
-    from kingbus.security.authority import all_ca_generations_pem
+    from kingbus.base.security.authority import all_ca_generations_pem
 
     return "".join(map(all_ca_generations_pem, _read_trusted_keys(key_file, data_dir)))
 
@@ -151,9 +151,9 @@ def _read_trusted_keys(file: Path, data_dir: Path | None) -> list[ClusterKeyring
 
     A node's own file begins with the current key. An operator's file begins with the next key until `key rotate`.
     """
-    from kingbus.security.authority_note import read_ca_generation_file
-    from kingbus.security.secrets import ClusterKeyring
-    from kingbus.storage.layout import CERTIFICATE_AUTHORITY_FILE, CLUSTER_KEY_FILE
+    from kingbus.base.security.authority_note import read_ca_generation_file
+    from kingbus.base.security.secrets import ClusterKeyring
+    from kingbus.cluster.storage.layout import CERTIFICATE_AUTHORITY_FILE, CLUSTER_KEY_FILE
 
     first = ClusterKeyring.load(file)
     if data_dir is not None:
@@ -168,7 +168,7 @@ def _read_trusted_keys(file: Path, data_dir: Path | None) -> list[ClusterKeyring
 
 def read_ca_certificates(file: Path, option: str = "--ca") -> str:
     """Read the CA certificates in a PEM file. Raises UsageError if the file is unusable or outdated."""
-    from kingbus.security.certificate_files import CertificateError, read_ca_bundle
+    from kingbus.base.security.certificate_files import CertificateError, read_ca_bundle
 
     with as_usage_error(f"{option}:", CertificateError):
         found = read_ca_bundle(file)
@@ -179,7 +179,7 @@ def read_ca_certificates(file: Path, option: str = "--ca") -> str:
 
 def _read_client_certificate() -> tuple[str, str]:
     """Read the client certificate and key of --cert and --key as PEM; return two empty strings without --cert."""
-    from kingbus.security.certificate_files import CertificateError, read_certificate_and_key
+    from kingbus.base.security.certificate_files import CertificateError, read_certificate_and_key
 
     if _current_https_values.cert is None:
         if _current_https_values.key is not None:

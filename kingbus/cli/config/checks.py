@@ -9,16 +9,16 @@ from concurrent.futures import wait
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from kingbus.background import run_in_daemon_thread
+from kingbus.base.background import run_in_daemon_thread
+from kingbus.base.errors import ConfigProblem
+from kingbus.base.existence import folder_exists
+from kingbus.base.inputs.archive_locations import GCS
+from kingbus.base.inputs.units import format_size
 from kingbus.cli.common.errors import UsageError
-from kingbus.errors import ConfigProblem
-from kingbus.existence import folder_exists
-from kingbus.inputs.archive_locations import GCS
-from kingbus.inputs.units import format_size
 
 if TYPE_CHECKING:
-    from kingbus.config import Config
-    from kingbus.config.credentials import Credentials
+    from kingbus.daemon.config import Config
+    from kingbus.daemon.config.credentials import Credentials
 
 ARCHIVE_CHECK_SECONDS_MAX: Final = 10.0
 
@@ -27,8 +27,8 @@ def find_startup_problems(config: Config, *, joins: bool = False) -> Iterator[Co
     """Yield the problems that would stop a node from starting although its configuration file is valid, such as an
     unreadable password file or a data-dir that is not a directory.
     """
-    from kingbus.config.credentials import find_secret_loading_problems
-    from kingbus.config.exposure import find_exposure_problems
+    from kingbus.daemon.config.credentials import find_secret_loading_problems
+    from kingbus.daemon.config.exposure import find_exposure_problems
     from kingbus.daemon.configured.initial import find_source_config_problems
 
     problems = find_secret_loading_problems(config, os.environ)
@@ -48,7 +48,7 @@ def _find_google_file_problems(config: Config) -> Iterator[ConfigProblem]:
     if archive is None or archive.location.kind is not GCS or archive.credentials_file is None:
         return
     from kingbus.archive.errors import ArchiveStorageError
-    from kingbus.archive.gcs_login import check_credentials_file
+    from kingbus.archive.stores.gcs_login import check_credentials_file
 
     try:
         check_credentials_file(archive.credentials_file)
@@ -92,7 +92,7 @@ def find_archive_key_warnings(config: Config, credentials: Credentials) -> Itera
     if archive is None or (archive.location.directory is None and archive.encrypt is None):
         return
     from kingbus.archive.errors import ArchiveEncryptionKeyError, ArchiveStorageError
-    from kingbus.daemon.startup.archive import create_archive_store
+    from kingbus.archive.node.wiring import create_archive_store
     from kingbus.daemon.startup.options import NodeOptions
 
     def check() -> None:
@@ -111,7 +111,7 @@ def find_archive_key_warnings(config: Config, credentials: Credentials) -> Itera
 
 
 def _data_dir_has_member(config: Config) -> bool:
-    from kingbus.storage.layout import IDENTITY_FILE
+    from kingbus.cluster.storage.layout import IDENTITY_FILE
 
     return os.path.lexists(config.data_dir / IDENTITY_FILE)
 

@@ -43,7 +43,7 @@ def check(
     disk is too small for reserve-data-size, or if the node would start a new cluster by itself.
     """
     from kingbus.cli.config.checks import find_archive_key_warnings, find_machine_specific_warnings
-    from kingbus.config.credentials import find_user_file_warnings, read_credentials
+    from kingbus.daemon.config.credentials import find_user_file_warnings, read_credentials
 
     found = load_config_or_print_problems(file, joins=join, as_start=True)
     credentials, _ = read_credentials(found, os.environ)

@@ -4,13 +4,13 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from kingbus.base.errors import ConfigError
+from kingbus.base.texts import format_count_with_noun
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.output import print_stderr
-from kingbus.errors import ConfigError
-from kingbus.texts import format_count_with_noun
 
 if TYPE_CHECKING:
-    from kingbus.config import Config
+    from kingbus.daemon.config import Config
 
 
 def load_config_or_print_problems(path: Path, *, joins: bool = False, as_start: bool = False) -> Config:
@@ -18,8 +18,8 @@ def load_config_or_print_problems(path: Path, *, joins: bool = False, as_start: 
 
     With `as_start`, also check the secrets, certificates and directories, as a node's start does.
     """
-    from kingbus import config
     from kingbus.cli.config.checks import find_startup_problems
+    from kingbus.daemon import config
 
     check = partial(find_startup_problems, joins=joins) if as_start else None
     try:
@@ -33,6 +33,6 @@ def load_config_or_print_problems(path: Path, *, joins: bool = False, as_start: 
 
 def cluster_key_file_path(config: Config) -> Path:
     """Return the path of the file with the node's cluster key."""
-    from kingbus.storage.layout import CLUSTER_KEY_FILE
+    from kingbus.cluster.storage.layout import CLUSTER_KEY_FILE
 
     return config.cluster_key_file or config.data_dir / CLUSTER_KEY_FILE

@@ -4,6 +4,30 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from kingbus.admin.health.checks.failed_requests import build_unreachable_node_finding
+from kingbus.admin.health.checks.finding import (
+    EXIT_CODE_BY_LEVEL,
+    OK,
+    WARNING,
+    Finding,
+    sort_by_severity,
+    worst_finding_level,
+)
+from kingbus.admin.health.checks.rows import list_uncompared_candidates
+from kingbus.admin.health.checks.source_logins import (
+    drop_retested_refusals,
+    find_refused_queries_as_logins,
+    user_subject,
+)
+from kingbus.admin.health.checks.sources import (
+    find_brief_provider_retention,
+    list_sources_with_unknown_retention,
+    list_sources_with_unmeasured_retention,
+)
+from kingbus.admin.health.next_step import Plan, choose_next_step
+from kingbus.admin.health.report import ClusterHealthReport, list_connected_replicas
+from kingbus.admin.health.status_rows import build_replica_display_names, receiver_status_by_channel
+from kingbus.admin.health.verdict import DOWN, ClusterHealthVerdict, derive_cluster_verdict
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import password, reject_password_in_user_name
@@ -23,32 +47,12 @@ from kingbus.cli.status import (
     judge_waiting_node,
     verdict_as_json,
 )
-from kingbus.health.checks.failed_requests import build_unreachable_node_finding
-from kingbus.health.checks.finding import (
-    EXIT_CODE_BY_LEVEL,
-    OK,
-    WARNING,
-    Finding,
-    sort_by_severity,
-    worst_finding_level,
-)
-from kingbus.health.checks.rows import list_uncompared_candidates
-from kingbus.health.checks.source_logins import drop_retested_refusals, find_refused_queries_as_logins, user_subject
-from kingbus.health.checks.sources import (
-    find_brief_provider_retention,
-    list_sources_with_unknown_retention,
-    list_sources_with_unmeasured_retention,
-)
-from kingbus.health.next_step import Plan, choose_next_step
-from kingbus.health.report import ClusterHealthReport, list_connected_replicas
-from kingbus.health.status_rows import build_replica_display_names, receiver_status_by_channel
-from kingbus.health.verdict import DOWN, ClusterHealthVerdict, derive_cluster_verdict
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from kingbus.procedures.readiness.runner import ChannelReadiness
-    from kingbus.security.secrets import Secret
+    from kingbus.base.security.secrets import Secret
+    from kingbus.failover.readiness.runner import ChannelReadiness
 
 _REPLICA_HINT: Final = "with --replica-user NAME, doctor also checks what they have applied"
 _UNMEASURED_HINT: Final = "it is only configured so far. The relay warns if it sees the provider purge sooner"
@@ -112,7 +116,7 @@ def doctor(
     try:
         report = fetch_cluster_health_report(admin, token_file)
         if account is not None:
-            from kingbus.cli.doctor.readiness import report_crashes_of_restarted_servers
+            from kingbus.failover.commands.readiness import report_crashes_of_restarted_servers
 
             if report_crashes_of_restarted_servers(report, admin, token_file, account):
                 report = fetch_cluster_health_report(admin, token_file)
@@ -148,7 +152,11 @@ def doctor(
     sites: list[ChannelReadiness] = []
     if account is not None:
         # Import the readiness checks only here, so that `kingbus doctor` without --as starts quickly.
-        from kingbus.cli.doctor.readiness import assess_database_server_readiness, readiness_as_json, show_readiness
+        from kingbus.failover.commands.readiness import (
+            assess_database_server_readiness,
+            readiness_as_json,
+            show_readiness,
+        )
 
         outage = verdict.reason if verdict.status == DOWN else ""
         sites = assess_database_server_readiness(report, admin, token_file, account, outage=outage)
@@ -189,7 +197,7 @@ def _list_notes(report: ClusterHealthReport | None) -> list[str]:
 
 def _read_replica_password(user: str, file: Path | None) -> Secret | None:
     """Read the password of --replica-user; return None if that option is not given."""
-    from kingbus.security.secrets import Secret
+    from kingbus.base.security.secrets import Secret
 
     if not user:
         if file is not None:
@@ -229,8 +237,8 @@ def _find_replica_status_problems(
     """Log in to each attached replica and read its SHOW REPLICA STATUS. Return the replication problems found, and a
     list of the replicas that could not be queried.
     """
+    from kingbus.admin.health.checks.appliers import check_replica_appliers, select_channels_from_relay
     from kingbus.cli.doctor.replica_servers import query_all_replica_statuses
-    from kingbus.health.checks.appliers import check_replica_appliers, select_channels_from_relay
 
     findings: list[Finding] = []
     not_asked = []

@@ -10,16 +10,16 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
-from kingbus.api_types import ReplicaData
+from kingbus.base.api_types import ReplicaData
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.security.secrets import Secret
 from kingbus.cli.common.target_tls import build_database_login_tls_policy
-from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import Address
-from kingbus.security.secrets import Secret
-from kingbus.servers.client import BlockingDatabaseClient
-from kingbus.servers.errors import ServerRefusedError
-from kingbus.servers.privileges import SEE_REPLICATION
-from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.wire.clear_login import PasswordWithheldError
+from kingbus.mysql.servers.client import BlockingDatabaseClient
+from kingbus.mysql.servers.errors import ServerRefusedError
+from kingbus.mysql.servers.privileges import SEE_REPLICATION
+from kingbus.mysql.servers.replica_status import ReplicaStatus
+from kingbus.mysql.servers.wire.clear_login import PasswordWithheldError
 
 REPLICA_LOGIN_SECONDS_MAX: Final = 5.0
 REPLICA_QUERY_SECONDS_MAX: Final = 10.0

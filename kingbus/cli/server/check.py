@@ -8,16 +8,16 @@ from typing import Final, TypedDict
 from urllib.parse import urlsplit
 
 from kingbus.admin.api.client import AdminClient
-from kingbus.api_types import MemberStatusData
-from kingbus.background import run_in_daemon_thread
+from kingbus.base.api_types import MemberStatusData
+from kingbus.base.background import run_in_daemon_thread
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.pb.command_pb2 import TlsOptions
+from kingbus.base.security.secrets import Secret
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import reject_password_in_user_name
 from kingbus.cli.common.output import format_channel_suffix, print_prose, show_table
 from kingbus.cli.server.probe import ListenerProbe, ProbeLogin
-from kingbus.inputs.addresses import Address
-from kingbus.pb.command_pb2 import TlsOptions
-from kingbus.security.secrets import Secret
-from kingbus.servers.wire.driver import create_bare_tls_context
+from kingbus.mysql.servers.wire.driver import create_bare_tls_context
 
 _LISTENER_RESULT_COLUMNS: Final = {
     "member": "MEMBER",

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kingbus.api_types import StartServer
+from kingbus.base.api_types import StartServer
+from kingbus.base.texts import quote_sql_string
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import format_listener_status_fields
 from kingbus.cli.common.errors import UsageError
@@ -29,7 +30,6 @@ from kingbus.cli.common.output import (
     show_json,
     show_table,
 )
-from kingbus.texts import quote_sql_string
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -98,7 +98,7 @@ def start(
             f"kingbus: {before!r} may still log in. When no replica uses it any longer, remove it in "
             f"SQL: DROP USER {quote_sql_string(before)}"
         )
-    from kingbus.accounts.users import long_password_warning
+    from kingbus.relay.accounts.users import long_password_warning
 
     if warning := long_password_warning(user, found):
         print_stderr(f"kingbus: warning: {warning}")

@@ -16,14 +16,14 @@ import pymysql
 from pymysql.constants import CR, ER
 from pymysqlreplication import BinLogStreamReader, event, row_event
 
-from kingbus.api_types import NewestData
-from kingbus.binlog.event_types import TRANSACTION_START_TYPES, EventType
-from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import Address
-from kingbus.net.resolver import describe_attempt
-from kingbus.pb.command_pb2 import TlsOptions
-from kingbus.security.secrets import Secret
-from kingbus.servers.wire.driver import Parts, PasswordWithholdingConnection, enable_connection_tls
+from kingbus.base.api_types import NewestData
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.net.resolver import describe_attempt
+from kingbus.base.pb.command_pb2 import TlsOptions
+from kingbus.base.security.secrets import Secret
+from kingbus.mysql.binlog.event_types import TRANSACTION_START_TYPES, EventType
+from kingbus.mysql.servers.wire.driver import Parts, PasswordWithholdingConnection, enable_connection_tls
 
 NEWEST_TRANSACTION_RETRY_SECONDS: Final = 0.2
 """The pause before `kingbus server check` requests the newest transaction again from a node that has not received that

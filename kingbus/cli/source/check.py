@@ -5,6 +5,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.inputs.logins import AWS_IAM_LOGIN, PASSWORD_LOGIN
+from kingbus.base.texts import format_count_with_noun
 from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import JsonOutputOption, PasswordFileOption
@@ -23,16 +27,12 @@ from kingbus.cli.source.options import (
     parse_mode_option,
     read_source_password,
 )
-from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import Address
-from kingbus.inputs.logins import AWS_IAM_LOGIN, PASSWORD_LOGIN
-from kingbus.texts import format_count_with_noun
 
 if TYPE_CHECKING:
-    from kingbus.pb.command_pb2 import TlsOptions
-    from kingbus.servers.connection import SourceConnection
-    from kingbus.servers.server_info import SourceInfo
-    from kingbus.source.choice.advice import SettingCheckResult
+    from kingbus.base.pb.command_pb2 import TlsOptions
+    from kingbus.mysql.servers.connection import SourceConnection
+    from kingbus.mysql.servers.server_info import SourceInfo
+    from kingbus.relay.source.choice.advice import SettingCheckResult
 
 CHECK_STEP_TIMEOUT_SECONDS = 15
 """The timeout for each step of `kingbus source check`. A running relay waits longer for its source."""
@@ -67,16 +67,16 @@ def check(
     check_aws_region_option(aws_region or "", Address.parse(address).host)
     import trio
 
-    from kingbus.security.secrets import Secret
-    from kingbus.servers.login_tokens import RdsTokens
-    from kingbus.source.choice.advice import VERDICT_ERROR
+    from kingbus.base.security.secrets import Secret
+    from kingbus.mysql.servers.login_tokens import RdsTokens
+    from kingbus.relay.source.choice.advice import VERDICT_ERROR
 
     given = read_source_password(login, password_file)
     secret = RdsTokens(aws_region or "") if login == AWS_IAM_LOGIN else Secret(given or "")
     options = _validate_tls_options(tls or "", tls_ca or "", tls_cert or "", tls_key or "")
 
     async def run() -> tuple[str, list[SettingCheckResult]]:
-        from kingbus.servers.connection import SourceConnection
+        from kingbus.mysql.servers.connection import SourceConnection
 
         try:
             connection = await SourceConnection.open(
@@ -115,10 +115,10 @@ async def _run_source_checks(
     import time
     from uuid import uuid4
 
-    from kingbus.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
-    from kingbus.servers.errors import SourceRefusedError
-    from kingbus.source.choice.advice import SettingCheckResult, check_hourly_limits, check_source_settings
-    from kingbus.source.choice.inquiry import generate_temporary_server_id
+    from kingbus.mysql.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
+    from kingbus.mysql.servers.errors import SourceRefusedError
+    from kingbus.relay.source.choice.advice import SettingCheckResult, check_hourly_limits, check_source_settings
+    from kingbus.relay.source.choice.inquiry import generate_temporary_server_id
 
     info = await connection.ask(replica_uuid=str(uuid4()), heartbeat_seconds=SOURCE_HEARTBEAT_PERIOD_SECONDS)
     clock = time.time()
@@ -139,7 +139,7 @@ def _validate_tls_options(mode: str, ca: str, cert: str, key: str) -> TlsOptions
 
     from kingbus.admin.api.schema import SourceTls
     from kingbus.admin.api.validation import sentence
-    from kingbus.pb.command_pb2 import TlsOptions
+    from kingbus.base.pb.command_pb2 import TlsOptions
 
     chosen = mode or ("verify-ca" if ca else "preferred")
     try:
@@ -150,7 +150,7 @@ def _validate_tls_options(mode: str, ca: str, cert: str, key: str) -> TlsOptions
 
 
 def _describe_refusal(name: str, error: KingbusError) -> SettingCheckResult:
-    from kingbus.source.choice.advice import VERDICT_ERROR, SettingCheckResult
+    from kingbus.relay.source.choice.advice import VERDICT_ERROR, SettingCheckResult
 
     return SettingCheckResult(name=name, value="", verdict=VERDICT_ERROR, problem=str(error), hint=error.hint)
 

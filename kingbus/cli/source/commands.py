@@ -9,7 +9,13 @@ from typing import Annotated, cast
 
 import typer
 
-from kingbus.api_types import ChangedTls, ChangeStoredSource
+from kingbus.admin.health.source_effects import advise_semi_sync_off, describe_waiting_commits
+from kingbus.base.api_types import ChangedTls, ChangeStoredSource
+from kingbus.base.errors import KingbusError
+from kingbus.base.gtid_texts import join_arguments
+from kingbus.base.inputs.places import looks_like_place
+from kingbus.base.inputs.values import parse_comma_separated_list
+from kingbus.base.texts import add_channel_option_to_commands
 from kingbus.cli.common import option_values
 from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.connection import create_admin_client
@@ -33,10 +39,6 @@ from kingbus.cli.common.output import (
     show_json,
 )
 from kingbus.cli.source.check import check
-from kingbus.cli.source.failover import candidates, failover
-from kingbus.cli.source.give_up import give_up
-from kingbus.cli.source.guard import guard
-from kingbus.cli.source.maintenance import maintenance
 from kingbus.cli.source.options import (
     AwsRegionOption,
     LoginOption,
@@ -48,15 +50,13 @@ from kingbus.cli.source.options import (
     check_aws_region_option,
     read_source_password,
 )
-from kingbus.cli.source.review import review
-from kingbus.cli.source.roles import call_off, fence, rejoin, semi_sync
-from kingbus.errors import KingbusError
-from kingbus.gtid_texts import join_arguments
-from kingbus.health.source_effects import advise_semi_sync_off, describe_waiting_commits
-from kingbus.inputs.places import looks_like_place
-from kingbus.inputs.values import parse_comma_separated_list
-from kingbus.procedures.shared.next_source import API_REQUEST_SECONDS_MAX
-from kingbus.texts import add_channel_option_to_commands
+from kingbus.failover.commands.failover import candidates, failover
+from kingbus.failover.commands.give_up import give_up
+from kingbus.failover.commands.guard import guard
+from kingbus.failover.commands.maintenance import maintenance
+from kingbus.failover.commands.review import review
+from kingbus.failover.commands.roles import call_off, fence, rejoin, semi_sync
+from kingbus.failover.shared.next_source import API_REQUEST_SECONDS_MAX
 
 source_group = typer.Typer(
     name="source",
@@ -237,7 +237,7 @@ def accept_gap(
 
 
 def _accept_gap_before_place(place: str, channel: str, admin: str, token_file: Path | None) -> None:
-    from kingbus.procedures.shared.place_search import repeat_while_searching
+    from kingbus.admin.api.place_search import repeat_while_searching
 
     with ExitStack() as stack:
         done = repeat_while_searching(

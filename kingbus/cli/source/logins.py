@@ -13,18 +13,18 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from kingbus.base.errors import KingbusError
+from kingbus.base.texts import add_channel_option_to_commands
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import password, reject_password_in_user_name
 from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.target_tls import build_database_login_tls_policy
-from kingbus.errors import KingbusError
-from kingbus.texts import add_channel_option_to_commands
 
 if TYPE_CHECKING:
-    from kingbus.inputs.addresses import Address
-    from kingbus.security.secrets import Secret
-    from kingbus.servers.server import OperatorAccount
+    from kingbus.base.inputs.addresses import Address
+    from kingbus.base.security.secrets import Secret
+    from kingbus.mysql.servers.server import OperatorAccount
 
 AdminUserOption = Annotated[str, typer.Option("--as", metavar="USER", help="Log in to the servers as this user.")]
 TargetPasswordFileOption = Annotated[
@@ -75,9 +75,9 @@ def build_operator_account(
     """
     if not user:  # Refuse an empty name, which may come from an unset variable in a script.
         raise UsageError(f"{option} needs the name of a user")
-    from kingbus.security.login_files import FileSecret
-    from kingbus.security.secrets import Secret
-    from kingbus.servers.server import OperatorAccount
+    from kingbus.base.security.login_files import FileSecret
+    from kingbus.base.security.secrets import Secret
+    from kingbus.mysql.servers.server import OperatorAccount
 
     found = password(file, "KINGBUS_TARGET_PASSWORD", "--target-password-file")
     reject_password_in_user_name(option, user, found)
@@ -105,7 +105,7 @@ def iter_recorded_servers(admin: str, token_file: Path | None, channel: str | No
 
 
 def read_replica_user_credentials(user: str) -> tuple[str, Secret] | None:
-    from kingbus.security.secrets import Secret
+    from kingbus.base.security.secrets import Secret
 
     if not user:
         return None
@@ -116,7 +116,7 @@ def read_replica_user_credentials(user: str) -> tuple[str, Secret] | None:
 
 
 def parse_address_option(option: str, text: str) -> Address:
-    from kingbus.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address
+    from kingbus.base.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address
 
     with as_usage_error(f"{option}:"):
         return Address.parse_user_input(text, port=DEFAULT_LISTENER_PORT if option == "--listener" else SOURCE_PORT)
@@ -162,7 +162,7 @@ def run_hook(command: str, address: str) -> int:
     """
     import subprocess
 
-    from kingbus.inputs.addresses import Address
+    from kingbus.base.inputs.addresses import Address
 
     new = Address.parse(address)
     environment = {**os.environ, "NEW_SOURCE_HOST": new.host, "NEW_SOURCE_PORT": str(new.port)}

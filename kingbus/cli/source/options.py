@@ -5,10 +5,10 @@ from typing import Annotated
 
 import typer
 
+from kingbus.base.inputs.logins import AWS_IAM_LOGIN, choose_aws_region
+from kingbus.base.inputs.values import SOURCE_REPLICATION_MODES, parse_choice
 from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import password
-from kingbus.inputs.logins import AWS_IAM_LOGIN, choose_aws_region
-from kingbus.inputs.values import SOURCE_REPLICATION_MODES, parse_choice
 
 OperatorPasswordFileOption = Annotated[
     Path | None,

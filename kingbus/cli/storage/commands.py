@@ -7,6 +7,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from kingbus.base.errors import KingbusError
+from kingbus.base.existence import path_exists
+from kingbus.base.inputs.units import format_size
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import label_restore_summary_fields
 from kingbus.cli.common.errors import UsageError
@@ -16,14 +19,11 @@ from kingbus.cli.common.output import print_stderr, print_stdout, report_change,
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.work_left import print_remaining_steps
 from kingbus.cli.storage import next_steps
-from kingbus.errors import KingbusError
-from kingbus.existence import path_exists
-from kingbus.inputs.units import format_size
-from kingbus.storage.errors import CorruptRecordError, DamagedDatabaseError, DirectoryInUseError
+from kingbus.cluster.storage.errors import CorruptRecordError, DamagedDatabaseError, DirectoryInUseError
 
 if TYPE_CHECKING:
-    from kingbus.storage.directory import DataDirectory
-    from kingbus.storage.verify import VerifyProgress
+    from kingbus.cluster.storage.directory import DataDirectory
+    from kingbus.cluster.storage.verify import VerifyProgress
 
 storage_group = typer.Typer(
     name="storage", help="Verify, repair or restore a stopped node's data.", no_args_is_help=True
@@ -47,9 +47,9 @@ def verify(
     as_json: JsonOutputOption = False,
 ) -> None:
     """Check a stopped node's Raft log for corruption, and check that its index database matches the log."""
-    from kingbus.storage.directory import DataDirectory
-    from kingbus.storage.log_keys import load_log_keys_from_file
-    from kingbus.storage.snapshot_files import can_rebuild_database
+    from kingbus.cluster.storage.directory import DataDirectory
+    from kingbus.cluster.storage.log_keys import load_log_keys_from_file
+    from kingbus.cluster.storage.snapshot_files import can_rebuild_database
 
     keys = load_log_keys_from_file(data_dir, key_file)
     with DataDirectory.open_existing(data_dir) as directory:
@@ -103,11 +103,11 @@ def _verify_index_matches_raft_log(directory: DataDirectory, keys: Any) -> tuple
     Return the last Raft index applied to the database (None if there is no database), and a message if the check had to
     be skipped.
     """
-    from kingbus.relay.check import StateDatabaseMismatchError, verify_state_against_raft_log
-    from kingbus.storage.errors import MissingEncryptionKeyError
-    from kingbus.storage.log import RaftLogStore
-    from kingbus.storage.snapshot_files import can_rebuild_database
-    from kingbus.storage.state_store import StateStore
+    from kingbus.cluster.storage.errors import MissingEncryptionKeyError
+    from kingbus.cluster.storage.log import RaftLogStore
+    from kingbus.cluster.storage.snapshot_files import can_rebuild_database
+    from kingbus.cluster.storage.state_store import StateStore
+    from kingbus.relay.log.check import StateDatabaseMismatchError, verify_state_against_raft_log
 
     log_path, state_path = directory.log_path, directory.rocksdb_path
     try:
@@ -141,7 +141,7 @@ def _verify_raft_log_records(log: Path, keys: Any) -> VerifyProgress:
     """Verify every record in the Raft log's files while showing a progress bar. Return the last progress report, which
     has the totals and any corruption found.
     """
-    from kingbus.storage.verify import verify_raft_log_records
+    from kingbus.cluster.storage.verify import verify_raft_log_records
 
     report: VerifyProgress | None = None
     with show_progress_bar() as update:
@@ -166,8 +166,8 @@ def repair(
     The command cannot repair a missing segment, more than a byte of a segment's header, consecutive records of the last
     segment, or the files FORMAT and identity.json. A running node repairs its log by itself.
     """
-    from kingbus.offline.repair import repair_data_directory_from_peer
-    from kingbus.storage.layout import CLUSTER_KEY_FILE
+    from kingbus.cluster.storage.layout import CLUSTER_KEY_FILE
+    from kingbus.daemon.offline.repair import repair_data_directory_from_peer
 
     count = 0
     keys = [data_dir / CLUSTER_KEY_FILE] if key_file is None else [key_file]
@@ -196,9 +196,9 @@ def recover(
     as_json: JsonOutputOption = False,
 ) -> None:
     """After most voting members are lost for good, turn one stopped node into a new single-node cluster."""
-    from kingbus.config.installed import is_from_bundle
-    from kingbus.offline.force_new_cluster import lock_and_inspect_member
-    from kingbus.storage.pause import pause_node
+    from kingbus.cluster.storage.pause import pause_node
+    from kingbus.daemon.config.installed import is_from_bundle
+    from kingbus.daemon.offline.force_new_cluster import lock_and_inspect_member
 
     if not force_new_cluster:
         raise UsageError(
@@ -250,7 +250,7 @@ def restore(
     as_json: JsonOutputOption = False,
 ) -> None:
     """Create the data directory of a new cluster's first node from an archive, after all nodes were lost."""
-    from kingbus.cli.storage.restore import restore_archive_to_data_dir
+    from kingbus.archive.commands.restore import restore_archive_to_data_dir
 
     summary, notes, steps = restore_archive_to_data_dir(
         source, config, data_dir, first_file=first_file, last_file=last_file, takes_over=take_over

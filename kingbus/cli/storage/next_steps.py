@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from kingbus.base.texts import quote_shell_word
 from kingbus.cli.common.work_left import START_LISTENER_COMMAND
-from kingbus.texts import quote_shell_word
 
 if TYPE_CHECKING:
-    from kingbus.config import Config
+    from kingbus.daemon.config import Config
 
 _ABANDON_STEP: Final = (
     "never start an old member again: a majority of the old members would bring back the old cluster beside the new one"

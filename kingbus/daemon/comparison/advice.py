@@ -4,10 +4,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.pb.peer_pb2 import LogSummary
-from kingbus.problems import Problem, ProblemCode
-from kingbus.texts import escape_and_truncate, format_shell_arguments, quote_shell_word
+from kingbus.base.pb.peer_pb2 import LogSummary
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.texts import escape_and_truncate, format_shell_arguments, quote_shell_word
+from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.transport.hello import logs_differ
 
 GTID_CHARACTERS_MAX: Final = 400

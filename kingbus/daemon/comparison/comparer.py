@@ -14,21 +14,21 @@ from typing import Final
 import trio
 from google.protobuf.message import DecodeError
 
-from kingbus.broadcast import BroadcastNotification
+from kingbus.base.broadcast import BroadcastNotification
+from kingbus.base.log import get_logger
+from kingbus.base.pb.peer_pb2 import LogDifference, LogDifferences, LogSummary
+from kingbus.base.problems import Problem
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.errors import StorageError
+from kingbus.cluster.storage.layout import LOG_DIFFERENCES_FILE
+from kingbus.cluster.storage.log import RaftLogStore
 from kingbus.daemon.comparison.advice import Side, describe_difference
 from kingbus.daemon.comparison.judgement import find_difference, is_majority, may_serve, revise
 from kingbus.daemon.comparison.summary import hash_entries_up_to, summarize
-from kingbus.log import get_logger
-from kingbus.mysql.errors import MySQLError, log_differs_error
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.peer_pb2 import LogDifference, LogDifferences, LogSummary
-from kingbus.problems import Problem
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.errors import StorageError
-from kingbus.storage.layout import LOG_DIFFERENCES_FILE
-from kingbus.storage.log import RaftLogStore
-from kingbus.threads import BlockingCallRunner
+from kingbus.mysql.protocol.errors import MySQLError, log_differs_error
+from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.transport.errors import CallRefusedError, HelloRefusedError, TransportError
 from kingbus.transport.transport import Transport
 

@@ -6,8 +6,8 @@ reported is no difference.
 
 from collections.abc import Collection
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.pb.peer_pb2 import LogDifference, LogSummary
+from kingbus.base.pb.peer_pb2 import LogDifference, LogSummary
+from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.transport.hello import logs_differ
 
 

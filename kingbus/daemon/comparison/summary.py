@@ -5,13 +5,13 @@ from contextlib import suppress
 from hashlib import sha256
 from typing import Final
 
-from kingbus.errors import KingbusError
-from kingbus.node.status import NodeStatus
-from kingbus.pb.peer_pb2 import ChannelGtids, EntryHash, LogSummary
+from kingbus.base.errors import KingbusError
+from kingbus.base.pb.peer_pb2 import ChannelGtids, EntryHash, LogSummary
+from kingbus.cluster.node.status import NodeStatus
+from kingbus.cluster.storage.log import RaftLogStore
 from kingbus.raft.errors import RaftError
 from kingbus.raft.types import Entry, EntryType
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.storage.log import RaftLogStore
+from kingbus.relay.log.relays import RelayStateMachine
 
 HASHED_ENTRIES_MAX: Final = 16
 """One entry is not enough, because a new leader's empty entry or a repeated command may be equal in different logs."""

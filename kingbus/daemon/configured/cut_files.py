@@ -6,9 +6,9 @@ from typing import Final
 import yaml
 
 from kingbus.admin.api.errors import ConflictError
-from kingbus.inputs.table_patterns import list_widening_patterns
-from kingbus.state.accounts import ANY_HOST
-from kingbus.texts import escape_and_truncate, format_shell_arguments
+from kingbus.base.inputs.table_patterns import list_widening_patterns
+from kingbus.base.texts import escape_and_truncate, format_shell_arguments
+from kingbus.relay.state.accounts import ANY_HOST
 
 _END_MARKER: Final = "..."
 

@@ -7,18 +7,18 @@ from typing import Final
 
 import trio
 
-from kingbus import log
 from kingbus.admin.api.errors import UnavailableError, status_of
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
-from kingbus.backoff import ExponentialBackoff
+from kingbus.base import log
+from kingbus.base.backoff import ExponentialBackoff
+from kingbus.base.errors import KingbusError
+from kingbus.base.pb.command_pb2 import Command
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.daemon.configured.history import History, name_history
 from kingbus.daemon.configured.statements import Note, Statement, digest, find_agreed, list_supporters
 from kingbus.daemon.configured.topic import Topic
-from kingbus.errors import KingbusError
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import Command
-from kingbus.relay.relays import RelayStateMachine
+from kingbus.relay.log.relays import RelayStateMachine
 
 _log = log.get_logger("daemon")
 

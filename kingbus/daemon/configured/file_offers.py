@@ -8,20 +8,20 @@ from typing import Final
 
 import trio
 
-from kingbus import log
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
-from kingbus.beat import next_aligned_wakeup_time
+from kingbus.base import log
+from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.errors import KingbusError
+from kingbus.base.pb.command_pb2 import FileNote
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.daemon.configured.file_changes import FileChanges, Standing
 from kingbus.daemon.configured.node_files import FileWatcher, NodeFiles
 from kingbus.daemon.configured.statements import Note, Statement
 from kingbus.daemon.configured.topic import Topic
-from kingbus.errors import KingbusError
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import FileNote
-from kingbus.problems import Problem, ProblemCode
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.threads import BlockingCallRunner
+from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.transport.transport import Transport
 
 _log = log.get_logger("daemon")

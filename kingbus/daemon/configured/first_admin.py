@@ -2,14 +2,14 @@
 
 from functools import partial
 
-from kingbus import log
-from kingbus.accounts.users import ADMIN, build_user_record
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.users.changes import FIRST_ADMIN_PATH
+from kingbus.base import log
+from kingbus.base.pb.command_pb2 import User
+from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.daemon.startup.options import NodeOptions
-from kingbus.node.machine import ThreadRunner
-from kingbus.pb.command_pb2 import User
-from kingbus.relay.relays import RelayStateMachine
+from kingbus.relay.accounts.users import ADMIN, build_user_record
+from kingbus.relay.log.relays import RelayStateMachine
 
 _log = log.get_logger("daemon")
 

@@ -14,13 +14,13 @@ from typing import Final, Protocol
 
 import trio
 
-from kingbus import log
 from kingbus.admin.api.errors import UnavailableError, status_of
-from kingbus.backoff import ExponentialBackoff
+from kingbus.base import log
+from kingbus.base.backoff import ExponentialBackoff
+from kingbus.base.errors import KingbusError
+from kingbus.base.security.secrets import Secret
+from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.daemon.configured.password_memory import PasswordDigestStore
-from kingbus.errors import KingbusError
-from kingbus.node.machine import ThreadRunner
-from kingbus.security.secrets import Secret
 
 _log = log.get_logger("daemon")
 

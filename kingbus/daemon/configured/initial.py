@@ -9,35 +9,35 @@ This module must not depend on how anything is replicated.
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import KW_ONLY, dataclass, field, replace
 
-from kingbus import log
-from kingbus.accounts.users import matches_stored_password, stored_fast_auth_digest
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError
 from kingbus.admin.channels.described_source import DescribedSource
 from kingbus.admin.channels.listener import ReplicaPortController
 from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.channels.source_keys import list_values
-from kingbus.admin.failover.stored_source import CHANGE_PASSWORD_PATH
+from kingbus.admin.channels.stored_source import CHANGE_PASSWORD_PATH
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.service.operations import AdminOperationRegistry
-from kingbus.config import ChannelServerSection, Config, ServerSection, SourceSection
-from kingbus.config import TlsOptions as ConfiguredTls
-from kingbus.config.credentials import SERVER_PASSWORD_ENV_VARIABLE, SOURCE_PASSWORD_ENV_VARIABLE
+from kingbus.base import log
+from kingbus.base.errors import ConfigProblem, KingbusError
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.inputs.logins import encode_login
+from kingbus.base.pb.command_pb2 import SourceConfig, TlsOptions
+from kingbus.base.problems import ProblemCode
+from kingbus.base.security.secrets import Secret
+from kingbus.base.texts import quote_shell_words
+from kingbus.cluster.node.machine import ThreadRunner
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.daemon.config import ChannelServerSection, Config, ServerSection, SourceSection
+from kingbus.daemon.config import TlsOptions as ConfiguredTls
+from kingbus.daemon.config.credentials import SERVER_PASSWORD_ENV_VARIABLE, SOURCE_PASSWORD_ENV_VARIABLE
 from kingbus.daemon.configured.password_memory import PasswordDigestStore
 from kingbus.daemon.startup.options import NodeOptions
-from kingbus.errors import ConfigProblem, KingbusError
-from kingbus.inputs.addresses import Address
-from kingbus.inputs.logins import encode_login
-from kingbus.node.machine import ThreadRunner
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
-from kingbus.problems import ProblemCode
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.security.secrets import Secret
-from kingbus.servers.server_info import AUTO_MODE
-from kingbus.servers.session_plan import describe_invalid_source_config, encode_connect_timeout_for_raft
-from kingbus.source.monitor.group_role import encode_follow_option
-from kingbus.texts import quote_shell_words
+from kingbus.mysql.servers.server_info import AUTO_MODE
+from kingbus.relay.accounts.users import matches_stored_password, stored_fast_auth_digest
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.source.monitor.group_role import encode_follow_option
+from kingbus.relay.source.session_plan import describe_invalid_source_config, encode_connect_timeout_for_raft
 
 _log = log.get_logger("daemon")
 

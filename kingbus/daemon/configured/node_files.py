@@ -6,9 +6,13 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
-from kingbus import config as configuration
-from kingbus.config import ChannelServerSection, Config, ServerSection, SourceSection
-from kingbus.config.credentials import (
+from kingbus.base.errors import ConfigError
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.security.reloaded_files import file_change_stamp
+from kingbus.base.security.secrets import Secret, SecretError
+from kingbus.daemon import config as configuration
+from kingbus.daemon.config import ChannelServerSection, Config, ServerSection, SourceSection
+from kingbus.daemon.config.credentials import (
     ChannelCredentials,
     Credentials,
     is_special_file,
@@ -17,10 +21,6 @@ from kingbus.config.credentials import (
 )
 from kingbus.daemon.configured.cut_files import ends_in_open_user
 from kingbus.daemon.startup.options import NodeOptions
-from kingbus.errors import ConfigError
-from kingbus.problems import Problem, ProblemCode
-from kingbus.security.reloaded_files import file_change_stamp
-from kingbus.security.secrets import Secret, SecretError
 
 CORRECT_FILE: Final = "correct that file; no restart is needed"
 CONFIG_STILL_LOOKS: Final = 5

@@ -13,10 +13,10 @@ import threading
 from collections.abc import Collection
 from typing import Final
 
-from kingbus import log
-from kingbus.security.secrets import Secret
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.layout import PASSWORD_DIGESTS_FILE
+from kingbus.base import log
+from kingbus.base.security.secrets import Secret
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.layout import PASSWORD_DIGESTS_FILE
 
 _log = log.get_logger("daemon")
 

@@ -3,14 +3,14 @@
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Final, Protocol
 
-from kingbus import log
 from kingbus.admin.api import schema
 from kingbus.admin.channels.source import SourceOperations
+from kingbus.base import log
+from kingbus.base.problems import ProblemCode
 from kingbus.daemon.configured.given_password import ConfiguredPasswordWatcher
 from kingbus.daemon.configured.node_files import NodeFiles
 from kingbus.daemon.configured.statements import Change, Statement
-from kingbus.problems import ProblemCode
-from kingbus.source.receiver import BinlogReceiver
+from kingbus.relay.source.receiver import BinlogReceiver
 
 _log = log.get_logger("daemon")
 

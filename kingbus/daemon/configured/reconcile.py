@@ -8,11 +8,11 @@ from collections.abc import Awaitable, Callable, Mapping
 
 import trio
 
-from kingbus import log
-from kingbus.beat import next_aligned_wakeup_time
+from kingbus.base import log
+from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.errors import KingbusError
+from kingbus.base.security.secrets import SecretError
 from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
-from kingbus.errors import KingbusError
-from kingbus.security.secrets import SecretError
 
 _log = log.get_logger("daemon")
 

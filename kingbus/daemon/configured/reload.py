@@ -11,14 +11,14 @@ from dataclasses import replace
 
 import trio
 
-from kingbus import log
-from kingbus.config import Config
-from kingbus.config.credentials import Credentials, read_credentials
+from kingbus.base import log
+from kingbus.base.errors import ConfigError, KingbusError
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.daemon.config import Config
+from kingbus.daemon.config.credentials import Credentials, read_credentials
 from kingbus.daemon.configured.node_files import NodeFiles
 from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
 from kingbus.daemon.startup.signals import ShutdownRequest
-from kingbus.errors import ConfigError, KingbusError
-from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 

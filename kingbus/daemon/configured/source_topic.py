@@ -7,17 +7,17 @@ from typing import Final, Protocol
 
 import trio
 
-from kingbus import log
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.channels.described_source import DescribedSource, ReturnRefusedError, SwitchRefusedError
 from kingbus.admin.channels.source_keys import SETTLED_KEYS, list_values
+from kingbus.base import log
+from kingbus.base.errors import KingbusError
+from kingbus.base.problems import Problem, ProblemCode
 from kingbus.daemon.configured.cut_files import refuse_cut_tls
 from kingbus.daemon.configured.initial import to_stored_source_config
 from kingbus.daemon.configured.node_files import NodeFiles
 from kingbus.daemon.configured.statements import Change, Statement
-from kingbus.errors import KingbusError
-from kingbus.problems import Problem, ProblemCode
-from kingbus.source.receiver import BinlogReceiver
+from kingbus.relay.source.receiver import BinlogReceiver
 
 _log = log.get_logger("daemon")
 

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Final, Self
 
-from kingbus.pb.command_pb2 import FileNote, Sealed
-from kingbus.security.secrets import ClusterKeyring, Secret, WrongKeyError
+from kingbus.base.pb.command_pb2 import FileNote, Sealed
+from kingbus.base.security.secrets import ClusterKeyring, Secret, WrongKeyError
 
 _NOTE_CIPHER_CONTEXT: Final = "file-note"
 _OFFER_CIPHER_CONTEXT: Final = "file-offer"

@@ -6,24 +6,24 @@ from typing import Final
 import trio
 from pydantic import ValidationError
 
-from kingbus import log
-from kingbus.accounts.users import matches_stored_password
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, UnavailableError
 from kingbus.admin.users.changes import UserOperations
 from kingbus.admin.users.table_rules import TableListError
-from kingbus.config import UserSection
+from kingbus.base import log
+from kingbus.base.errors import UnacceptedRiskError
+from kingbus.base.inputs.reasons import describe_invalid_value
+from kingbus.base.pb.command_pb2 import User
+from kingbus.base.security.secrets import Secret
+from kingbus.base.texts import format_shell_arguments
+from kingbus.daemon.config import UserSection
 from kingbus.daemon.configured.cut_files import refuse_cut_tables
 from kingbus.daemon.configured.node_files import NodeFiles
 from kingbus.daemon.configured.statements import Change, Statement
-from kingbus.errors import UnacceptedRiskError
-from kingbus.inputs.reasons import describe_invalid_value
-from kingbus.pb.command_pb2 import User
-from kingbus.replicas.proxy.source_access import current_source_server
-from kingbus.security.secrets import Secret
-from kingbus.state.accounts import ANY_HOST
-from kingbus.state.relay_state import RelayState
-from kingbus.texts import format_shell_arguments
+from kingbus.relay.accounts.users import matches_stored_password
+from kingbus.relay.replicas.proxy.source_access import current_source_server
+from kingbus.relay.state.accounts import ANY_HOST
+from kingbus.relay.state.relay_state import RelayState
 
 _log = log.get_logger("daemon")
 

@@ -3,5 +3,5 @@ log.
 
 `recipient` decides when to download, and `choice` picks the peer to download from (the donor). `download` and
 `read_ahead` transfer the files, `donating` serves them on the donor, and `calls` defines the RPC methods.
-`storage.copy` handles the files on disk.
+`cluster.storage.copy` handles the files on disk.
 """

@@ -14,18 +14,18 @@ from typing import Any, Final
 
 import trio
 
-from kingbus import log
-from kingbus.beat import next_aligned_wakeup_time
-from kingbus.broadcast import BroadcastNotification
+from kingbus.base import log
+from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.broadcast import BroadcastNotification
+from kingbus.cluster.node.machine import ThreadRunner
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.cluster.storage.copy.donor import FileCopyDonor
+from kingbus.cluster.storage.copy.errors import StaleCopyManifestError
+from kingbus.cluster.storage.errors import StorageError
+from kingbus.cluster.storage.log import RaftLogStore
+from kingbus.cluster.storage.state_store import StateStore
 from kingbus.daemon.copy import calls
 from kingbus.daemon.copy.choice import DonorStatus
-from kingbus.node.machine import ThreadRunner
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.storage.copy.donor import FileCopyDonor
-from kingbus.storage.copy.errors import StaleCopyManifestError
-from kingbus.storage.errors import StorageError
-from kingbus.storage.log import RaftLogStore
-from kingbus.storage.state_store import StateStore
 from kingbus.transport.errors import CallRefusedError
 from kingbus.transport.transport import Transport
 

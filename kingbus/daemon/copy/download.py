@@ -11,18 +11,18 @@ from typing import Final
 
 import trio
 
-from kingbus import log
 from kingbus.admin.api.replies import CopyData
+from kingbus.admin.health.summary import describe_copy_progress
+from kingbus.base import log
+from kingbus.cluster.node.machine import ThreadRunner
+from kingbus.cluster.storage.at_rest import LogEncryptionKeyring
+from kingbus.cluster.storage.copy.errors import DamagedCopyError, StaleCopyManifestError, UnusableDonorError
+from kingbus.cluster.storage.copy.offer import CopyManifest
+from kingbus.cluster.storage.copy.staging import FileRangeToFetch, Staging
+from kingbus.cluster.storage.errors import StorageError
+from kingbus.cluster.storage.log import RaftLogStore
 from kingbus.daemon.copy import calls
 from kingbus.daemon.copy.read_ahead import UNWRITTEN_CHUNKS_MAX, FileRangePrefetcher
-from kingbus.health.summary import describe_copy_progress
-from kingbus.node.machine import ThreadRunner
-from kingbus.storage.at_rest import LogEncryptionKeyring
-from kingbus.storage.copy.errors import DamagedCopyError, StaleCopyManifestError, UnusableDonorError
-from kingbus.storage.copy.offer import CopyManifest
-from kingbus.storage.copy.staging import FileRangeToFetch, Staging
-from kingbus.storage.errors import StorageError
-from kingbus.storage.log import RaftLogStore
 from kingbus.transport.errors import PeerUnreachableError, TransportError
 from kingbus.transport.transport import Transport
 

@@ -13,11 +13,11 @@ from typing import Final
 
 import trio
 
-from kingbus.broadcast import BroadcastNotification
+from kingbus.base.broadcast import BroadcastNotification
+from kingbus.cluster.storage.copy.errors import UnusableDonorError
+from kingbus.cluster.storage.copy.staging import FileRangeToFetch
+from kingbus.cluster.storage.errors import StorageError
 from kingbus.daemon.copy import calls
-from kingbus.storage.copy.errors import UnusableDonorError
-from kingbus.storage.copy.staging import FileRangeToFetch
-from kingbus.storage.errors import StorageError
 from kingbus.transport.errors import TransportError
 from kingbus.transport.kept_connections import CONNECTIONS_MAX
 

@@ -14,10 +14,20 @@ from typing import Final
 
 import trio
 
-from kingbus import log
 from kingbus.admin.api.replies import CopyData
-from kingbus.backoff import ExponentialBackoff
-from kingbus.beat import next_aligned_wakeup_time
+from kingbus.base import log
+from kingbus.base.backoff import ExponentialBackoff
+from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.errors import KingbusError
+from kingbus.base.tasks import run_for_each
+from kingbus.cluster.node.machine import ThreadRunner
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.cluster.storage.at_rest import LogEncryptionKeyring
+from kingbus.cluster.storage.copy.errors import StaleCopyManifestError
+from kingbus.cluster.storage.copy.staging import remove_staged_copy
+from kingbus.cluster.storage.directory import remove_damaged_databases
+from kingbus.cluster.storage.errors import StorageError
+from kingbus.cluster.storage.log import RaftLogStore
 from kingbus.daemon.copy import calls
 from kingbus.daemon.copy.choice import (
     ENTRIES_BEHIND_FOR_FILE_COPY_MIN,
@@ -26,16 +36,6 @@ from kingbus.daemon.copy.choice import (
     rank_donors,
 )
 from kingbus.daemon.copy.download import Download, StagedDataFileCopy
-from kingbus.errors import KingbusError
-from kingbus.node.machine import ThreadRunner
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.storage.at_rest import LogEncryptionKeyring
-from kingbus.storage.copy.errors import StaleCopyManifestError
-from kingbus.storage.copy.staging import remove_staged_copy
-from kingbus.storage.directory import remove_damaged_databases
-from kingbus.storage.errors import StorageError
-from kingbus.storage.log import RaftLogStore
-from kingbus.tasks import run_for_each
 from kingbus.transport.errors import TransportError
 from kingbus.transport.transport import Transport
 

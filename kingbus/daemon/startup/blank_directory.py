@@ -6,15 +6,15 @@ from pathlib import Path
 
 import trio
 
-from kingbus.existence import folder_exists
-from kingbus.storage.layout import (
+from kingbus.base.existence import folder_exists
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.storage.layout import (
     IDENTITY_FILE,
     MEMBERS_AT_JOIN_FILE,
     NODE_REMOVED_MARKER_FILE,
     RAFT_LOG_DIRECTORY,
     RESTORE_IN_PROGRESS_MARKER_FILE,
 )
-from kingbus.threads import BlockingCallRunner
 
 POLL_SECONDS = 0.25
 QUIET_SECONDS = 3.0

@@ -11,33 +11,33 @@ from functools import partial
 
 import trio
 
-from kingbus import log
 from kingbus.admin.keys.cluster_key import CLUSTER_KEY_RPC_METHOD as KEY_METHOD
 from kingbus.admin.status.cluster_status import EXIT_REPORT_RPC_METHOD, EXIT_REPORT_SECONDS_MAX
-from kingbus.daemon.tls.peer_tls import PeerTlsConnector, certificate_identity
-from kingbus.errors import KingbusError
-from kingbus.existence import path_exists
-from kingbus.inputs.addresses import Address
-from kingbus.net.sockets import open_listening_socket
-from kingbus.node.bootstrap import BootstrapResult
-from kingbus.node.dial_back import (
+from kingbus.base import log
+from kingbus.base.errors import KingbusError
+from kingbus.base.existence import path_exists
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.net.sockets import open_listening_socket
+from kingbus.base.pb import peer_pb2
+from kingbus.base.pb.command_pb2 import ClusterKey
+from kingbus.base.security.authority import TrustedAuthorities
+from kingbus.base.security.secrets import ClusterKeyring, SecretError
+from kingbus.base.tasks import run_for_each
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.node.bootstrap import BootstrapResult
+from kingbus.cluster.node.dial_back import (
     REACHABILITY_TOKEN_BYTES,
     answer_reachability_checks,
     derive_reachability_token,
     is_replacement_member,
 )
-from kingbus.node.discovery import PEER_QUERY_SECONDS_MAX, ClusterInfoReply, fetch_cluster_info
-from kingbus.node.errors import BootstrapError
-from kingbus.node.restart_check import check_restart
-from kingbus.pb import peer_pb2
-from kingbus.pb.command_pb2 import ClusterKey
+from kingbus.cluster.node.discovery import PEER_QUERY_SECONDS_MAX, ClusterInfoReply, fetch_cluster_info
+from kingbus.cluster.node.errors import BootstrapError
+from kingbus.cluster.node.restart_check import check_restart
+from kingbus.cluster.storage.directory import DataDirectory, NodeIdentity
+from kingbus.cluster.storage.layout import CLUSTER_KEY_FILE, PEER_TLS_REQUIRED_MARKER_FILE
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector, certificate_identity
 from kingbus.raft.types import HardState
-from kingbus.security.authority import TrustedAuthorities
-from kingbus.security.secrets import ClusterKeyring, SecretError
-from kingbus.storage.directory import DataDirectory, NodeIdentity
-from kingbus.storage.layout import CLUSTER_KEY_FILE, PEER_TLS_REQUIRED_MARKER_FILE
-from kingbus.tasks import run_for_each
-from kingbus.threads import BlockingCallRunner
 from kingbus.transport.call import call_url, stranger_hello
 from kingbus.transport.errors import CloneError, TransportError
 

@@ -2,10 +2,10 @@
 
 from contextlib import suppress
 
+from kingbus.cluster.node.discovery import HEALTH_RPC_METHOD, PEER_QUERY_SECONDS_MAX
+from kingbus.cluster.storage.directory import read_identity_file
 from kingbus.daemon.startup.options import NodeOptions
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
-from kingbus.node.discovery import HEALTH_RPC_METHOD, PEER_QUERY_SECONDS_MAX
-from kingbus.storage.directory import read_identity_file
 from kingbus.transport.call import call_url, stranger_hello
 from kingbus.transport.errors import CloneError, TransportError
 

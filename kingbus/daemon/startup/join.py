@@ -14,13 +14,30 @@ from typing import Any
 
 import trio
 
-from kingbus import log
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.admin.api.schema import AddMember
 from kingbus.admin.api.token_text import TokenText
 from kingbus.admin.api.validation import validated
-from kingbus.api_types import NameToken, RemoveMember
-from kingbus.config import Config
+from kingbus.base import log
+from kingbus.base.api_types import NameToken, RemoveMember
+from kingbus.base.errors import KingbusError
+from kingbus.base.existence import path_exists
+from kingbus.base.inputs.addresses import Address, MemberUrl
+from kingbus.base.inputs.units import format_size
+from kingbus.base.membership.cluster import parse_initial_cluster
+from kingbus.base.net.sockets import open_bound_socket
+from kingbus.base.security.secrets import ClusterKeyWriteError
+from kingbus.base.texts import format_shell_arguments
+from kingbus.cluster.node.bootstrap import (
+    has_member_removed_marker,
+    read_membership_saved_at_join,
+    require_directory_of_member,
+)
+from kingbus.cluster.node.dial_back import REACHABILITY_TOKEN_BYTES
+from kingbus.cluster.storage.directory import DataDirectory, NodeIdentity, read_identity_file
+from kingbus.cluster.storage.files import LocalFileSystem
+from kingbus.cluster.storage.layout import CLUSTER_KEY_FILE, MEMBERS_AT_JOIN_FILE
+from kingbus.daemon.config import Config
 from kingbus.daemon.startup.discovery import answer_at_peer_port
 from kingbus.daemon.startup.replacement import wait_for_cluster_invitation
 from kingbus.daemon.startup.token_join import (
@@ -29,20 +46,7 @@ from kingbus.daemon.startup.token_join import (
     create_join_token_for_self,
     send_join_request,
 )
-from kingbus.errors import KingbusError
-from kingbus.existence import path_exists
-from kingbus.inputs.addresses import Address, MemberUrl
-from kingbus.inputs.units import format_size
-from kingbus.membership.cluster import parse_initial_cluster
-from kingbus.net.sockets import open_bound_socket
-from kingbus.node.bootstrap import has_member_removed_marker, read_membership_saved_at_join, require_directory_of_member
-from kingbus.node.dial_back import REACHABILITY_TOKEN_BYTES
-from kingbus.security.secrets import ClusterKeyWriteError
-from kingbus.state.retention import limit_segment_size
-from kingbus.storage.directory import DataDirectory, NodeIdentity, read_identity_file
-from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.layout import CLUSTER_KEY_FILE, MEMBERS_AT_JOIN_FILE
-from kingbus.texts import format_shell_arguments
+from kingbus.relay.state.retention import limit_segment_size
 
 _log = log.get_logger("daemon")
 

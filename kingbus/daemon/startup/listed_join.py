@@ -8,18 +8,18 @@ from typing import Final
 
 import trio
 
-from kingbus import log
 from kingbus.admin.api.schema import AddMember
 from kingbus.admin.members.listed_nodes import LISTED_JOIN_RPC_METHOD, encode_join_request
-from kingbus.config import Config
-from kingbus.config.exposure import needs_certificates_from_start
+from kingbus.base import log
+from kingbus.base.errors import KingbusError
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.node.admission import Admission
+from kingbus.cluster.node.dial_back import REACHABILITY_TOKEN_BYTES
+from kingbus.cluster.node.discovery import HEALTH_RPC_METHOD
+from kingbus.daemon.config import Config
+from kingbus.daemon.config.exposure import needs_certificates_from_start
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
-from kingbus.errors import KingbusError
-from kingbus.node.admission import Admission
-from kingbus.node.dial_back import REACHABILITY_TOKEN_BYTES
-from kingbus.node.discovery import HEALTH_RPC_METHOD
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.threads import BlockingCallRunner
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import Connection, Dial
 from kingbus.transport.errors import TlsError

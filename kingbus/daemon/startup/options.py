@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kingbus.config import Config
-from kingbus.config.credentials import Credentials, read_credentials, stored_cluster_key_problems
-from kingbus.errors import ConfigError, KingbusError
-from kingbus.inputs.addresses import Address
+from kingbus.base.errors import ConfigError, KingbusError
+from kingbus.base.inputs.addresses import Address
+from kingbus.daemon.config import Config
+from kingbus.daemon.config.credentials import Credentials, read_credentials, stored_cluster_key_problems
 
 if TYPE_CHECKING:
     from kingbus.daemon.startup.join import JoinArguments

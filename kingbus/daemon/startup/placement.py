@@ -2,12 +2,12 @@
 
 from pathlib import Path
 
-from kingbus import log
-from kingbus.config.installed import NODE_CONFIG, RECEIPT, SOURCE_CA, is_closed_to_members, needs_all_addresses
+from kingbus.base import log
+from kingbus.base.existence import path_exists
+from kingbus.base.net import own_machine, sockets
+from kingbus.daemon.config.installed import NODE_CONFIG, RECEIPT, SOURCE_CA, is_closed_to_members, needs_all_addresses
 from kingbus.daemon.startup.options import NodeOptions
-from kingbus.existence import path_exists
-from kingbus.net import own_machine, sockets
-from kingbus.servers.wire.tls import relocate_ca
+from kingbus.mysql.servers.wire.tls import relocate_ca
 
 _log = log.get_logger("daemon")
 

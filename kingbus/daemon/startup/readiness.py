@@ -4,9 +4,9 @@ import sys
 
 import trio
 
+from kingbus.base.inputs.addresses import Address
 from kingbus.daemon.startup.options import NodeOptions
 from kingbus.daemon.supervisor import notify_service_manager
-from kingbus.inputs.addresses import Address
 
 
 class Readiness:

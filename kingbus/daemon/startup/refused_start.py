@@ -9,8 +9,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from kingbus.existence import folder_exists, path_exists
-from kingbus.storage.layout import FILES_CREATED_BEFORE_JOINING
+from kingbus.base.existence import folder_exists, path_exists
+from kingbus.cluster.storage.layout import FILES_CREATED_BEFORE_JOINING
 
 
 def prepare_directory_cleanup(path: Path) -> Callable[[], None]:

@@ -13,17 +13,17 @@ from typing import Final
 
 import trio
 
-from kingbus import log
+from kingbus.base import log
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.node.bootstrap import fetch_cluster_info_from_members
+from kingbus.cluster.node.discovery import ClusterInfoReply, fetch_cluster_info
+from kingbus.cluster.storage.directory import DataDirectory, NodeIdentity
+from kingbus.cluster.storage.errors import StorageError
+from kingbus.cluster.storage.layout import CONFIG_TIME_FILE
 from kingbus.daemon.startup.listed_join import dial_members, joins_by_itself
 from kingbus.daemon.startup.options import NodeOptions, StartRefusedError
 from kingbus.daemon.startup.replacement import delete_member_files
-from kingbus.node.bootstrap import fetch_cluster_info_from_members
-from kingbus.node.discovery import ClusterInfoReply, fetch_cluster_info
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.storage.directory import DataDirectory, NodeIdentity
-from kingbus.storage.errors import StorageError
-from kingbus.storage.layout import CONFIG_TIME_FILE
-from kingbus.threads import BlockingCallRunner
 from kingbus.transport.hello import logs_differ
 
 _log = log.get_logger("daemon")

@@ -12,29 +12,29 @@ from typing import Final
 
 import trio
 
-from kingbus import log
-from kingbus.config import Config
-from kingbus.daemon.startup.listed_join import joins_by_itself
-from kingbus.daemon.tls.peer_tls import PeerTlsConnector
-from kingbus.existence import folder_exists, path_exists
-from kingbus.inputs.addresses import Address, MemberUrl
-from kingbus.net.sockets import open_listening_socket
-from kingbus.node.bootstrap import fetch_cluster_info_from_members, read_membership_saved_at_join
-from kingbus.node.discovery import fetch_cluster_info
-from kingbus.node.invitation import INVITATION_INTERVAL_SECONDS, InvitationListener
-from kingbus.storage.crash_scan import has_seen_no_election
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.errors import StorageError
-from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.layout import (
+from kingbus.base import log
+from kingbus.base.existence import folder_exists, path_exists
+from kingbus.base.inputs.addresses import Address, MemberUrl
+from kingbus.base.net.sockets import open_listening_socket
+from kingbus.base.texts import format_shell_arguments
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.node.bootstrap import fetch_cluster_info_from_members, read_membership_saved_at_join
+from kingbus.cluster.node.discovery import fetch_cluster_info
+from kingbus.cluster.node.invitation import INVITATION_INTERVAL_SECONDS, InvitationListener
+from kingbus.cluster.storage.crash_scan import has_seen_no_election
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.errors import StorageError
+from kingbus.cluster.storage.files import LocalFileSystem
+from kingbus.cluster.storage.layout import (
     CLUSTER_KEY_FILE,
     FILES_CREATED_AS_MEMBER,
     GUARD_DIRECTORY,
     LOST_LOG_MARKER_FILE,
     UNCONFIRMED_EMPTY_LOG_FILE,
 )
-from kingbus.texts import format_shell_arguments
-from kingbus.threads import BlockingCallRunner
+from kingbus.daemon.config import Config
+from kingbus.daemon.startup.listed_join import joins_by_itself
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 
 _log = log.get_logger("daemon")
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 import trio
 
-from kingbus import log
+from kingbus.base import log
 
 _log = log.get_logger("daemon")
 

@@ -9,10 +9,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
-from kingbus.daemon.startup.foreign_address import raise_if_member_runs_elsewhere
-from kingbus.daemon.startup.options import NodeOptions
-from kingbus.inputs.addresses import Address
-from kingbus.net.sockets import (
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.net.sockets import (
     BoundPort,
     ForeignAddressError,
     ListenError,
@@ -20,7 +18,9 @@ from kingbus.net.sockets import (
     open_listeners,
     open_listening_socket,
 )
-from kingbus.storage.directory import read_identity_file
+from kingbus.cluster.storage.directory import read_identity_file
+from kingbus.daemon.startup.foreign_address import raise_if_member_runs_elsewhere
+from kingbus.daemon.startup.options import NodeOptions
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,9 +15,49 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from kingbus import log
-from kingbus.config import Config
-from kingbus.config.exposure import needs_certificates_from_start
+from kingbus.base import log
+from kingbus.base.existence import path_exists
+from kingbus.base.inputs.addresses import MemberUrl
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.security.authority import TrustedAuthorities
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.node.bootstrap import (
+    BootstrapConfig,
+    BootstrapResult,
+    JoinDecision,
+    NewClusterDecision,
+    RestartDecision,
+    decide_start_mode,
+    prepare_node_start,
+)
+from kingbus.cluster.node.errors import MemberRemovedError
+from kingbus.cluster.node.restart_check import draw_process_id
+from kingbus.cluster.storage.at_rest import LogEncodingSettings, LogEncryptionKey, LogEncryptionKeyring
+from kingbus.cluster.storage.ballast import DiskBallastFile, compute_ballast_file_bytes
+from kingbus.cluster.storage.crash_scan import discard_torn
+from kingbus.cluster.storage.database import DAMAGE_MARKER_FILE
+from kingbus.cluster.storage.directory import DataDirectory, NodeIdentity
+from kingbus.cluster.storage.errors import DamagedDatabaseError
+from kingbus.cluster.storage.layout import (
+    BALLAST_FILE,
+    CLUSTER_KEY_FILE,
+    PEER_URL_FILE,
+    ROCKSDB_DIRECTORY,
+    STANDALONE_PEER_URL_FILE,
+)
+from kingbus.cluster.storage.log import RaftLogStore
+from kingbus.cluster.storage.log_keys import derive_log_encryption_keys
+from kingbus.cluster.storage.pause import is_pause_requested
+from kingbus.cluster.storage.snapshot_files import (
+    can_rebuild_database,
+    resume_snapshot_install,
+    seed_empty_database_from_snapshot,
+)
+from kingbus.cluster.storage.state_store import StateStore
+from kingbus.daemon.config import Config
+from kingbus.daemon.config.exposure import needs_certificates_from_start
 from kingbus.daemon.startup.blank_directory import POLL_SECONDS, is_blank, wait_until_quiet
 from kingbus.daemon.startup.discovery import StartupPeerClient
 from kingbus.daemon.startup.listed_join import joins_by_itself
@@ -31,51 +71,11 @@ from kingbus.daemon.startup.replacement import (
 )
 from kingbus.daemon.startup.waiting import DirectoryFilledError, FoundersChangedError, WaitingRoom
 from kingbus.daemon.trial import starts_as_trial_restore
-from kingbus.existence import path_exists
-from kingbus.inputs.addresses import MemberUrl
-from kingbus.membership.cluster import Cluster
-from kingbus.node.bootstrap import (
-    BootstrapConfig,
-    BootstrapResult,
-    JoinDecision,
-    NewClusterDecision,
-    RestartDecision,
-    decide_start_mode,
-    prepare_node_start,
-)
-from kingbus.node.errors import MemberRemovedError
-from kingbus.node.restart_check import draw_process_id
-from kingbus.problems import Problem, ProblemCode
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.security.authority import TrustedAuthorities
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.state.retention import compute_rocksdb_disk_budget, limit_segment_size
-from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey, LogEncryptionKeyring
-from kingbus.storage.ballast import DiskBallastFile, compute_ballast_file_bytes
-from kingbus.storage.crash_scan import discard_torn
-from kingbus.storage.database import DAMAGE_MARKER_FILE
-from kingbus.storage.directory import DataDirectory, NodeIdentity
-from kingbus.storage.errors import DamagedDatabaseError
-from kingbus.storage.layout import (
-    BALLAST_FILE,
-    CLUSTER_KEY_FILE,
-    PEER_URL_FILE,
-    ROCKSDB_DIRECTORY,
-    STANDALONE_PEER_URL_FILE,
-)
-from kingbus.storage.log import RaftLogStore
-from kingbus.storage.log_keys import derive_log_encryption_keys
-from kingbus.storage.pause import is_pause_requested
-from kingbus.storage.snapshot_files import (
-    can_rebuild_database,
-    resume_snapshot_install,
-    seed_empty_database_from_snapshot,
-)
-from kingbus.storage.state_store import StateStore
-from kingbus.threads import BlockingCallRunner
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.retention import compute_rocksdb_disk_budget, limit_segment_size
 
 if TYPE_CHECKING:
-    from kingbus.archive.encrypting_store import EncryptingStore
+    from kingbus.archive.stores.encrypting_store import EncryptingStore
 
 _log = log.get_logger("daemon")
 
@@ -350,7 +350,7 @@ def _open_index_database(config: Config, directory: DataDirectory, ballast: Disk
 
 def _open_archive(options: NodeOptions) -> EncryptingStore:
     # Import the archive's modules here, so that a node without an archive never loads them.
-    from kingbus.daemon.startup.archive import create_archive_store
+    from kingbus.archive.node.wiring import create_archive_store
 
     return create_archive_store(options)
 

@@ -16,20 +16,20 @@ import trio
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from kingbus import log
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.admin.api.token_text import TokenText, hash_of, new_secret
 from kingbus.admin.members.join_tokens import JOIN_RPC_METHOD
-from kingbus.api_types import CreateToken
-from kingbus.errors import KingbusError
-from kingbus.security.authority import (
+from kingbus.base import log
+from kingbus.base.api_types import CreateToken
+from kingbus.base.errors import KingbusError
+from kingbus.base.security.authority import (
     MEMBER_ORGANIZATIONAL_UNIT,
     MemberCertificateIdentity,
     ReplacedCaCertificates,
     is_pinned_ca_or_successor,
 )
-from kingbus.security.certificate_files import X509_PARSE_ERRORS
-from kingbus.security.secrets import ClusterKeyring
+from kingbus.base.security.certificate_files import X509_PARSE_ERRORS
+from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import Connection, Dial, dial
 from kingbus.transport.errors import PeerUnreachableError, TransportError

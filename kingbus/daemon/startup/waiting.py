@@ -1,4 +1,4 @@
-"""Runs a node that has no log until it may found or join a cluster. `node.admission` decides that.
+"""Runs a node that has no log until it may found or join a cluster. `cluster.node.admission` decides that.
 
 Meanwhile the node writes nothing, and its peer port answers only invitations and other empty nodes. An ordinary start
 passes through here unnoticed. A node that has to wait longer logs why, opens its other ports, and reports `ready`.
@@ -11,8 +11,17 @@ from functools import partial
 
 import trio
 
-from kingbus import log
-from kingbus.config.loading import load
+from kingbus.base import log
+from kingbus.base.errors import ConfigError, KingbusError
+from kingbus.base.net.sockets import open_listening_socket
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.node.admission import Admission, Wait, WaitKind
+from kingbus.cluster.node.bootstrap import BootstrapConfig, BootstrapResult, JoinDecision, NewClusterDecision
+from kingbus.cluster.node.discovery import fetch_cluster_info
+from kingbus.cluster.node.inquiry import Inquiry
+from kingbus.cluster.node.invitation import InvitationListener
+from kingbus.cluster.storage.directory import NodeIdentity
+from kingbus.daemon.config.loading import load
 from kingbus.daemon.identity import draw_log_id
 from kingbus.daemon.startup.blank_directory import is_blank, wait_until_filled
 from kingbus.daemon.startup.listed_join import ask_to_be_added
@@ -20,15 +29,6 @@ from kingbus.daemon.startup.options import NodeOptions
 from kingbus.daemon.startup.replacement import invitation_listen_seconds
 from kingbus.daemon.startup.waiting_api import WaitingNode
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
-from kingbus.errors import ConfigError, KingbusError
-from kingbus.net.sockets import open_listening_socket
-from kingbus.node.admission import Admission, Wait, WaitKind
-from kingbus.node.bootstrap import BootstrapConfig, BootstrapResult, JoinDecision, NewClusterDecision
-from kingbus.node.discovery import fetch_cluster_info
-from kingbus.node.inquiry import Inquiry
-from kingbus.node.invitation import InvitationListener
-from kingbus.storage.directory import NodeIdentity
-from kingbus.threads import BlockingCallRunner
 
 _log = log.get_logger("daemon")
 
@@ -121,7 +121,7 @@ class WaitingRoom:
                 nursery.start_soon(watch_file)
             if options.config.archive is not None and admission.may_found:
                 # A node without an archive never loads the archive's modules.
-                from kingbus.daemon.startup.archive_check import watch_archive
+                from kingbus.archive.node.start_check import watch_archive
 
                 await nursery.start(watch_archive, options, admission)
             noticed_at = trio.current_time() + listen_seconds + UNNOTICED_SECONDS

@@ -10,7 +10,7 @@ from urllib.parse import parse_qs
 
 from fastapi.responses import JSONResponse, Response
 
-from kingbus import __version__, metrics
+from kingbus import __version__
 from kingbus.admin.api import replies
 from kingbus.admin.api.codes import CATCHING_UP, NODE_WAITING
 from kingbus.admin.api.errors import body_of, no_leader
@@ -19,11 +19,12 @@ from kingbus.admin.common.views import describe_problems
 from kingbus.admin.http.access import HEALTH_PATHS, AccessMiddleware, AccessSettings, AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.http.answers import build_success_response
 from kingbus.admin.http.rules import READ_ONLY_HTTP_METHODS, route_template_for_path
-from kingbus.inputs.portable_json import portable
-from kingbus.membership.cluster import Cluster
-from kingbus.node.admission import Wait, WaitKind
-from kingbus.problems import Problem, ProblemCode
-from kingbus.security.authority import AuthorityLineage
+from kingbus.base import metrics
+from kingbus.base.inputs.portable_json import portable
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.security.authority import AuthorityLineage
+from kingbus.cluster.node.admission import Wait, WaitKind
 
 WAITING_ROLE = "follower"
 _PUBLIC_PATHS = frozenset({"/authority", "/join", "/"})

@@ -15,23 +15,23 @@ from datetime import UTC, datetime
 
 from cryptography import x509
 
-from kingbus.config import Config
-from kingbus.config.credentials import Credentials
-from kingbus.daemon.tls.certificates import CertificateIssuer
-from kingbus.inputs.addresses import Address
-from kingbus.log import get_logger
-from kingbus.security.authority import (
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.log import get_logger
+from kingbus.base.security.authority import (
     ADMIN_API_ROLE,
     AuthorityLineage,
     ClusterCertificateAuthority,
     IssuedCertificate,
     MemberCertificateIdentity,
 )
-from kingbus.security.certificate_files import load_pem_into_tls_context
-from kingbus.security.reloaded_files import CertificateState
-from kingbus.security.revocations import RevokedClientCertificates
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.threads import BlockingCallRunner
+from kingbus.base.security.certificate_files import load_pem_into_tls_context
+from kingbus.base.security.reloaded_files import CertificateState
+from kingbus.base.security.revocations import RevokedClientCertificates
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.daemon.config import Config
+from kingbus.daemon.config.credentials import Credentials
+from kingbus.daemon.tls.certificates import CertificateIssuer
 
 _log = get_logger("admin")
 

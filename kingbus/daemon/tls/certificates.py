@@ -8,16 +8,16 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Protocol
 
-from kingbus import metrics
-from kingbus.pb.command_pb2 import TlsOptions
-from kingbus.problems import Problem, ProblemCode
-from kingbus.security.authority import AuthorityLineage
-from kingbus.security.authority_note import write_ca_generation_file
-from kingbus.security.certificate_files import CertificateError
-from kingbus.security.reloaded_files import CertificateState
-from kingbus.security.revocations import RevokedClientCertificates
-from kingbus.servers.wire.tls import SourceTlsContextCache
-from kingbus.threads import BlockingCallRunner
+from kingbus.base import metrics
+from kingbus.base.pb.command_pb2 import TlsOptions
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.security.authority import AuthorityLineage
+from kingbus.base.security.authority_note import write_ca_generation_file
+from kingbus.base.security.certificate_files import CertificateError
+from kingbus.base.security.reloaded_files import CertificateState
+from kingbus.base.security.revocations import RevokedClientCertificates
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.mysql.servers.wire.tls import SourceTlsContextCache
 
 EXPIRY_WARNING_PERIOD = timedelta(days=14)
 """A node warns when a configured certificate file expires within this period, because the operator must replace the

@@ -6,9 +6,9 @@ from collections.abc import Callable
 
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.service.operations import AdminOperationRegistry
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.security.authority import AuthorityLineage
-from kingbus.security.revocations import RevokedClientCertificates
+from kingbus.base.security.authority import AuthorityLineage
+from kingbus.base.security.revocations import RevokedClientCertificates
+from kingbus.relay.log.relays import RelayStateMachine
 
 
 class ClusterCaAccessor:

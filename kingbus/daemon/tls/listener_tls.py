@@ -9,16 +9,16 @@ import ssl
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from kingbus.config import ServerTls
-from kingbus.config.credentials import Credentials
+from kingbus.base.security.authority import AuthorityLineage
+from kingbus.base.security.certificate_files import CaCertificateBundle, CertificateAndKey
+from kingbus.base.security.reloaded_files import CertificateState
+from kingbus.base.security.revocations import RevokedClientCertificates
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.daemon.config import ServerTls
+from kingbus.daemon.config.credentials import Credentials
 from kingbus.daemon.tls.certificates import CertificateIssuer
-from kingbus.replicas.server.binlog_server import BinlogServer
-from kingbus.replicas.server.certificate import GeneratedCertificate, LoginRsaKey
-from kingbus.security.authority import AuthorityLineage
-from kingbus.security.certificate_files import CaCertificateBundle, CertificateAndKey
-from kingbus.security.reloaded_files import CertificateState
-from kingbus.security.revocations import RevokedClientCertificates
-from kingbus.threads import BlockingCallRunner
+from kingbus.relay.replicas.server.binlog_server import BinlogServer
+from kingbus.relay.replicas.server.certificate import GeneratedCertificate, LoginRsaKey
 
 ServerCertificate = CertificateAndKey | GeneratedCertificate | None
 ClientAuthorities = CaCertificateBundle | AuthorityLineage | None

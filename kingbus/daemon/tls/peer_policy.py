@@ -9,9 +9,9 @@ from collections.abc import Callable, Collection
 from typing import Protocol
 
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
+from kingbus.base.security.authority import TrustedAuthorities
+from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.daemon.tls.peer_trust import PeerCertificateRule
-from kingbus.security.authority import TrustedAuthorities
-from kingbus.security.secrets import ClusterKeyring
 
 
 class PeerSecurityComponents(Protocol):

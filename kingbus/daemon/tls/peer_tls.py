@@ -17,11 +17,10 @@ from typing import Self
 
 import trio
 
-from kingbus.config.credentials import Credentials
-from kingbus.membership.cluster import Cluster
-from kingbus.membership.member import PeerAddress
-from kingbus.pb import peer_pb2
-from kingbus.security.authority import (
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.membership.member import PeerAddress
+from kingbus.base.pb import peer_pb2
+from kingbus.base.security.authority import (
     CERTIFICATE_LIFETIME,
     MEMBER_ORGANIZATIONAL_UNIT,
     IssuedCertificate,
@@ -29,16 +28,17 @@ from kingbus.security.authority import (
     TrustedAuthorities,
     parse_certificate,
 )
-from kingbus.security.certificate_files import (
+from kingbus.base.security.certificate_files import (
     CaCertificateBundle,
     CertificateAndKey,
     describe_host_mismatch,
     load_pem_into_tls_context,
 )
-from kingbus.security.reloaded_files import CertificateFileReloader, CertificateState
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.storage.directory import NodeIdentity as StoredIdentity
-from kingbus.threads import BlockingCallRunner
+from kingbus.base.security.reloaded_files import CertificateFileReloader, CertificateState
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.storage.directory import NodeIdentity as StoredIdentity
+from kingbus.daemon.config.credentials import Credentials
 from kingbus.transport.connection import Connection, accept_tls, dial
 from kingbus.transport.errors import PeerUnreachableError, TlsError
 from kingbus.transport.hello import Refusal, Verdict

@@ -7,8 +7,8 @@ certificates are required from then on. This module must not depend on sockets.
 import time
 from collections.abc import Awaitable, Callable, Collection
 
-from kingbus import log, metrics
 from kingbus.admin.common.views import members_without_certificates
+from kingbus.base import log, metrics
 from kingbus.daemon.cluster_view import ClusterView
 
 _log = log.get_logger("daemon")

@@ -5,9 +5,15 @@
 import random
 from functools import partial
 
-from kingbus.config.exposure import needs_own_user_at_peer_port, needs_proven_members
+from kingbus.base.threads import BlockingCallRunner, RaftLogWriterThread
+from kingbus.cluster.node.discovery import register_discovery_rpc_handlers
+from kingbus.cluster.node.machine import FastPathComponents
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.cluster.node.status import NodeSettings
+from kingbus.cluster.storage.snapshot_files import write_log_start_snapshot_file
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.daemon.comparison.comparer import LogComparer
+from kingbus.daemon.config.exposure import needs_own_user_at_peer_port, needs_proven_members
 from kingbus.daemon.copy.donating import DataFileDonorService
 from kingbus.daemon.copy.recipient import Recipient
 from kingbus.daemon.freshness import OutdatedAccountsLoginGate
@@ -17,14 +23,8 @@ from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.tls.peer_policy import PeerTlsPolicy
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector, certificate_identity, configured_peer_certificate_files
-from kingbus.node.discovery import register_discovery_rpc_handlers
-from kingbus.node.machine import FastPathComponents
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.node.status import NodeSettings
-from kingbus.relay.snapshots import RelaySnapshots
-from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX, COMMAND_FORMAT_VERSION_MIN
-from kingbus.storage.snapshot_files import write_log_start_snapshot_file
-from kingbus.threads import BlockingCallRunner, RaftLogWriterThread
+from kingbus.relay.log.snapshots import RelaySnapshots
+from kingbus.relay.state.command import COMMAND_FORMAT_VERSION_MAX, COMMAND_FORMAT_VERSION_MIN
 from kingbus.transport.hello import OldestPeer
 from kingbus.transport.transport import Transport
 from kingbus.version import OLDEST_PEER_RELEASE

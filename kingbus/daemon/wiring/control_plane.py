@@ -8,7 +8,6 @@ from itertools import chain
 from kingbus import __version__
 from kingbus.admin.api.schema import member_id_text
 from kingbus.admin.channels.postponed_tls import end_postponements
-from kingbus.admin.failover.reach import PROBE_RPC_METHOD as REACH_METHOD
 from kingbus.admin.files.member_storage import STORAGE_RPC_METHOD
 from kingbus.admin.files.storage import RaftLogInspectionOperations
 from kingbus.admin.journal.webhook import ClusterEventWebhook
@@ -26,11 +25,14 @@ from kingbus.admin.status.cluster_status import EXIT_REPORT_RPC_METHOD, STARVATI
 from kingbus.admin.status.cluster_status import STATUS_RPC_METHOD as STATUS_METHOD
 from kingbus.admin.status.history import HISTORY_RPC_METHOD as HISTORY_METHOD
 from kingbus.admin.status.node_health import NodeHealthCallbacks
-from kingbus.config.credentials import Credentials
-from kingbus.config.shared_keys import digest_shared_keys
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.node.clocks import read_voters_time
+from kingbus.cluster.node.dial_back import dial_back
 from kingbus.daemon.authentication import AUTH_CALL_METHOD as AUTHENTICATION_METHOD
 from kingbus.daemon.authentication import ClusterAuthRequirementTracker
 from kingbus.daemon.channel_view import AllChannelsView
+from kingbus.daemon.config.credentials import Credentials
+from kingbus.daemon.config.shared_keys import digest_shared_keys
 from kingbus.daemon.configured.initial import ConfiguredChannelCreator
 from kingbus.daemon.configured.reload import PasswordReloader
 from kingbus.daemon.cpu import CpuReporter
@@ -48,9 +50,7 @@ from kingbus.daemon.wiring.consensus import ConsensusComponents
 from kingbus.daemon.wiring.files import FileComponents
 from kingbus.daemon.wiring.retention import RetentionComponents
 from kingbus.daemon.wiring.security import SecurityComponents
-from kingbus.node.clocks import read_voters_time
-from kingbus.node.dial_back import dial_back
-from kingbus.threads import BlockingCallRunner
+from kingbus.failover.node.reach import PROBE_RPC_METHOD as REACH_METHOD
 from kingbus.transport.transport import Transport
 
 

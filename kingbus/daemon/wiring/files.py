@@ -4,6 +4,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 from kingbus.admin.service.operations import AdminOperationRegistry
+from kingbus.base.problems import Problem
+from kingbus.base.threads import BlockingCallRunner
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.configured.file_offers import FileOffers
 from kingbus.daemon.configured.node_files import FileWatcher, NodeFiles
@@ -15,8 +17,6 @@ from kingbus.daemon.configured.user_topic import UserTopic
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.wiring.consensus import ConsensusComponents
 from kingbus.daemon.wiring.security import SecurityComponents
-from kingbus.problems import Problem
-from kingbus.threads import BlockingCallRunner
 
 
 class FileComponents:

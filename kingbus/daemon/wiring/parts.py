@@ -11,6 +11,8 @@ from functools import partial
 
 from kingbus import __version__
 from kingbus.admin.service.operations import AdminOperationRegistry
+from kingbus.base.pb.command_pb2 import MemberAttributes
+from kingbus.base.threads import BlockingCallRunner
 from kingbus.daemon.attributes import MemberAttributePublisher
 from kingbus.daemon.channel import Channel, ChannelArchiveHooks, SharedChannelDependencies
 from kingbus.daemon.channel_view import AllChannelsView
@@ -22,7 +24,6 @@ from kingbus.daemon.configured.reconcile import ReconcileStep
 from kingbus.daemon.deferred import LateBoundReference
 from kingbus.daemon.duties import LeaderFitnessChecker
 from kingbus.daemon.identity import ServerIdentityGenerator
-from kingbus.daemon.recoveries import RecoveryExpiryManager
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.start import OpenedNode
@@ -31,9 +32,8 @@ from kingbus.daemon.wiring.consensus import ConsensusComponents
 from kingbus.daemon.wiring.control_plane import ControlPlane
 from kingbus.daemon.wiring.retention import RetentionComponents
 from kingbus.daemon.wiring.security import SecurityComponents
-from kingbus.pb.command_pb2 import MemberAttributes
-from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX
-from kingbus.threads import BlockingCallRunner
+from kingbus.recover.node.expiry import RecoveryExpiryManager
+from kingbus.relay.state.command import COMMAND_FORMAT_VERSION_MAX
 
 
 class NodeComponents:

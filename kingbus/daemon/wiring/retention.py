@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from kingbus.admin.journal.repairs import RepairReporter
+from kingbus.base.threads import BlockingCallRunner
 from kingbus.daemon.capacity import StorageCapacity
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.disk import NodeDiskUsageTracker
@@ -18,16 +19,15 @@ from kingbus.daemon.replica_memory import KnownReplicasFile
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.timekeeper import Timekeeper
 from kingbus.daemon.wiring.consensus import ConsensusComponents
-from kingbus.relay.noting import EntryGroupSummaryBuilder
-from kingbus.replicas.nodes.neighbours import DRAIN_RPC_METHOD, ReplicaLocationTracker
-from kingbus.replicas.nodes.neighbours import REPLICA_REPORT_RPC_METHOD as REPLICAS_METHOD
-from kingbus.retention.purger import BinlogPurger
-from kingbus.retention.replica_tracker import RETENTION_RPC_METHOD as RETENTION_METHOD
-from kingbus.state.retention import RetentionPolicy
-from kingbus.threads import BlockingCallRunner
+from kingbus.relay.log.noting import EntryGroupSummaryBuilder
+from kingbus.relay.replicas.nodes.neighbours import DRAIN_RPC_METHOD, ReplicaLocationTracker
+from kingbus.relay.replicas.nodes.neighbours import REPLICA_REPORT_RPC_METHOD as REPLICAS_METHOD
+from kingbus.relay.retention.purger import BinlogPurger
+from kingbus.relay.retention.replica_tracker import RETENTION_RPC_METHOD as RETENTION_METHOD
+from kingbus.relay.state.retention import RetentionPolicy
 
 if TYPE_CHECKING:
-    from kingbus.daemon.startup.archive import ArchiveComponents
+    from kingbus.archive.node.wiring import ArchiveComponents
 
 
 class RetentionComponents:
@@ -126,10 +126,10 @@ def _build_archiving(
     section = opened.options.config.archive
     if opened.archive is None or section is None:
         return None
-    from kingbus.archive.reads import ARCHIVE_READS_RPC_METHOD
-    from kingbus.archive.refetch import OWED_FILES_RPC_METHOD
-    from kingbus.archive.sharing import HOLDINGS_RPC_METHOD
-    from kingbus.daemon.startup.archive import ArchiveComponents
+    from kingbus.archive.node.reads import ARCHIVE_READS_RPC_METHOD
+    from kingbus.archive.node.refetch import OWED_FILES_RPC_METHOD
+    from kingbus.archive.node.sharing import HOLDINGS_RPC_METHOD
+    from kingbus.archive.node.wiring import ArchiveComponents
 
     archiving = ArchiveComponents(
         opened.archive,

@@ -9,6 +9,12 @@ from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.keys.listener_certificate import ListenerCertificate
 from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.service.operations import AdminOperationRegistry
+from kingbus.base.existence import path_exists
+from kingbus.base.net.sockets import bound_address
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.node.dial_back import verify_replacement_node_identity
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.layout import CERTIFICATE_AUTHORITY_FILE, CLUSTER_KEY_FILE, PEER_TLS_REQUIRED_MARKER_FILE
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.start import OpenedNode
@@ -24,12 +30,6 @@ from kingbus.daemon.tls.listener_tls import ReplicaPortTlsManager
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.daemon.tls.peer_trust import PeerCertificateRule
 from kingbus.daemon.wiring.consensus import ConsensusComponents
-from kingbus.existence import path_exists
-from kingbus.net.sockets import bound_address
-from kingbus.node.dial_back import verify_replacement_node_identity
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.layout import CERTIFICATE_AUTHORITY_FILE, CLUSTER_KEY_FILE, PEER_TLS_REQUIRED_MARKER_FILE
-from kingbus.threads import BlockingCallRunner
 
 
 class SecurityComponents:

@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from kingbus.procedures.recovery.steps import REPLICA_WORKERS_MIN
+from kingbus.recover.run.steps import REPLICA_WORKERS_MIN
 from scripts.benchmark.runs import say, settle
 from scripts.benchmark.tables import aligned
 from scripts.benchmark.workloads import SMALL_ROW, make_source, make_tables

@@ -24,7 +24,7 @@ files; the donor packs, crashes or is replaced before each read, or is damaged.
 
 The table has a line for each kind: how many were tried, how many started with everything that was promised, and how
 many refused and named the place. `lost`, `wrong` and `unclear` must be 0. An older copy of a directory looks sound by
-itself; `tests/unit/node` tests that the other members notice it.
+itself; `tests/unit/cluster/node` tests that the other members notice it.
 """
 
 import argparse

@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from kingbus.texts import format_instance_seed_command
+from kingbus.base.texts import format_instance_seed_command
 from tests.drills.estate.advice import commands_in, consents_in, examinations_in, size_of
 from tests.drills.estate.databases import Database
 from tests.drills.estate.estates import Estate, ViolationError, linger

@@ -9,14 +9,14 @@ fault does together with all the others. stuck.py has a candidate that freezes o
 a source that answers but cannot commit. stalls.py has guards that stall and wake at any step, while the relay goes
 down, the operator takes the emergency exit, or the source crashes.
 
-With --rules, each rule in kingbus/procedures/guard/rule.py is removed in turn. The drill prints the invariant that then
+With --rules, each rule in kingbus/failover/guard/rule.py is removed in turn. The drill prints the invariant that then
 fails under at most two faults. A rule without which nothing fails counts as a violation. A rule is an `if` statement or
 a function's last `return`, apart from two functions: one words a message, and one discards an outdated decision, which
 the model never has. The drill also breaks the record of suspect servers: it hides a filter, a crash or an orderly
 shutdown, or keeps a suspect source in use. And it lets a stalled guard stop the others, ignore its gap, date an answer
 after the stall, or switch without a new check.
 
-The drill does not show that each part of a rule's condition is needed; tests/unit/procedures/guard/test_rule.py has
+The drill does not show that each part of a rule's condition is needed; tests/unit/failover/guard/test_rule.py has
 tables for many of those parts. Whether real servers behave like the model is a question for
 tests/integration/failover/test_guard*.py and `scripts/drill guard --instances`.
 """

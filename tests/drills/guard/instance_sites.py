@@ -6,7 +6,7 @@ import signal
 import subprocess
 from collections.abc import Iterator
 
-from kingbus.procedures.seed import rights as seed_rights
+from kingbus.failover.seed import rights as seed_rights
 from tests.drills.guard.sites import OPERATOR, SERVERS, Site
 from tests.support.privileges import create_user
 from tests.support.servers import MySQLServer

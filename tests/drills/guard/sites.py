@@ -15,8 +15,8 @@ from typing import Any
 import httpx
 import pymysql
 
-from kingbus.procedures.rejoin import rights as rejoin_rights
-from kingbus.procedures.shared import rights as promotion_rights
+from kingbus.failover.rejoin import rights as rejoin_rights
+from kingbus.failover.shared import rights as promotion_rights
 from tests.drills.estate.estates import ViolationError
 from tests.drills.guard import applications
 from tests.drills.guard.applications import Applications

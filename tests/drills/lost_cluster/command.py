@@ -24,10 +24,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-from kingbus.archive.archived_file import object_key_for_binlog_file
-from kingbus.archive.file_upload import PART_BYTES
+from kingbus.archive.files.archived_file import object_key_for_binlog_file
+from kingbus.archive.files.file_upload import PART_BYTES
 from kingbus.archive.store import Store
-from kingbus.security.secrets import ClusterKeyring
+from kingbus.base.security.secrets import ClusterKeyring
 from scripts.runner import environment, untimed_option
 from scripts.runner.summary import conclude
 from tests.support import emulators, processes, workload

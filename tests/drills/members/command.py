@@ -28,7 +28,7 @@ from pathlib import Path
 
 import httpx
 
-from kingbus.storage.layout import COPY_STAGING_DIRECTORY, PENDING_FILE_OPERATIONS_FILE
+from kingbus.cluster.storage.layout import COPY_STAGING_DIRECTORY, PENDING_FILE_OPERATIONS_FILE
 from scripts.benchmark.committed_logs import wait_settled
 from scripts.benchmark.large_row import SEMI_SYNC, semi_sync_status, wait_for_relay
 from scripts.benchmark.workloads import make_source, make_tables

@@ -14,9 +14,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.recovery import rights
-from kingbus.recovery.plan import find_missing_gtids
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.recover.plan.plan import find_missing_gtids
+from kingbus.recover.run import rights
 from tests.support import processes, servers, workload
 from tests.support.backups import Backup, Moment, backed_up, cloned, copied, dumped, moment_of
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode, run_kingbus

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 
 import pymysql
 
-from kingbus.security.secrets import ClusterKeyring
+from kingbus.base.security.secrets import ClusterKeyring
 from tests.drills.upgrade.releases import Installed
 from tests.drills.upgrade.rolling import upgrade_member
 from tests.drills.upgrade.sites import Application, address, create_application_user, lead

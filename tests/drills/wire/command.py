@@ -32,7 +32,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from kingbus import log
+from kingbus.base import log
 from scripts.runner import environment
 from scripts.runner.summary import conclude
 from tests.wire.differences import DIFFERENCES

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 import zstandard
 
-from kingbus.archive.catalogue import ArchivedFileCatalogue
-from kingbus.archive.directory import DirectoryStore
+from kingbus.archive.files.catalogue import ArchivedFileCatalogue
+from kingbus.archive.stores.directory import DirectoryStore
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER
 from tests.support.installations import Installation

@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from kingbus.security.secrets import ClusterKeyring
+from kingbus.base.security.secrets import ClusterKeyring
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, run_kingbus
 from tests.support.installations import Installation

@@ -10,10 +10,10 @@ import pymysql
 import pytest
 import trio
 
-from kingbus.pb.command_pb2 import TlsOptions
-from kingbus.security.secrets import Secret
-from kingbus.servers.connection import SourceConnection
-from kingbus.source.spare import SPARE_CONNECTIONS_PER_VOTER
+from kingbus.base.pb.command_pb2 import TlsOptions
+from kingbus.base.security.secrets import Secret
+from kingbus.mysql.servers.connection import SourceConnection
+from kingbus.relay.source.spare import SPARE_CONNECTIONS_PER_VOTER
 from tests.support import workload
 from tests.support.scenes.semi_sync import new_names, old_names, wait_acknowledging
 from tests.support.scenes.standbys import wait_received

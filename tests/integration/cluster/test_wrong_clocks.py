@@ -5,8 +5,8 @@ from datetime import datetime
 
 import pytest
 
+from kingbus.cluster.storage.layout import PROVEN_TIME_FILE
 from kingbus.daemon.timekeeper import CLOCK_POLL_SECONDS
-from kingbus.storage.layout import PROVEN_TIME_FILE
 from tests.support.processes import with_clock
 from tests.support.waiting import wait_for
 

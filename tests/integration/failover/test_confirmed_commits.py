@@ -7,13 +7,13 @@ from contextlib import closing
 
 import pytest
 
-from kingbus.procedures.rejoin import own_log
-from kingbus.procedures.rejoin.comparison import executed_at
-from kingbus.procedures.rejoin.confirmation import reasons_commits_may_be_confirmed
-from kingbus.procedures.rejoin.sets import SharedAndUnreplicatedGtids
-from kingbus.security.secrets import Secret
-from kingbus.servers.read_facts import look
-from kingbus.servers.server import OperatorAccount
+from kingbus.base.security.secrets import Secret
+from kingbus.failover.rejoin import own_log
+from kingbus.failover.rejoin.comparison import executed_at
+from kingbus.failover.rejoin.confirmation import reasons_commits_may_be_confirmed
+from kingbus.failover.rejoin.sets import SharedAndUnreplicatedGtids
+from kingbus.mysql.servers.read_facts import look
+from kingbus.mysql.servers.server import OperatorAccount
 from tests.support import servers
 from tests.support.installations import MARIADB, MYSQL_9
 from tests.support.rejoins import address, ask, write

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from kingbus.procedures.guard.witness import SOURCE_LEFT_WAITING_REASON, STUCK_SECONDS
+from kingbus.failover.guard.witness import SOURCE_LEFT_WAITING_REASON, STUCK_SECONDS
 from tests.support import processes
 from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9

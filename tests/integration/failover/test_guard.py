@@ -10,7 +10,7 @@ from pathlib import Path
 import pymysql
 import pytest
 
-from kingbus.servers.dialect import ReplicationSqlDialect, quoted
+from kingbus.mysql.servers.dialect import ReplicationSqlDialect, quoted
 from tests.drills.estate.estates import ViolationError, linger
 from tests.drills.guard import faults, rounds
 from tests.drills.guard.applications import Commit

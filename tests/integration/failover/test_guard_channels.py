@@ -6,11 +6,11 @@ from functools import partial
 
 import pytest
 
-from kingbus.procedures.channel.attachment import change_channel_statements
-from kingbus.procedures.channel.change import change_channel
-from kingbus.security.secrets import Secret
-from kingbus.servers.errors import ServerRefusedError
-from kingbus.servers.server import OperatorAccount
+from kingbus.base.security.secrets import Secret
+from kingbus.failover.channel.change import change_channel
+from kingbus.mysql.servers.attachment import change_channel_statements
+from kingbus.mysql.servers.errors import ServerRefusedError
+from kingbus.mysql.servers.server import OperatorAccount
 from tests.support import installations, processes, servers, workload
 from tests.support.scenes.failover import address
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER
@@ -26,9 +26,9 @@ SERVERS = {
 }
 GUARD = """
 import sys
-from kingbus.procedures.channel.change import run_and_restart
-from kingbus.security.secrets import Secret
-from kingbus.servers.server import OperatorAccount
+from kingbus.failover.channel.change import run_and_restart
+from kingbus.base.security.secrets import Secret
+from kingbus.mysql.servers.server import OperatorAccount
 
 _, user, password, address, *changes, start = sys.argv
 run_and_restart(OperatorAccount(user, Secret(password)).create_server_connection(address), changes, start)

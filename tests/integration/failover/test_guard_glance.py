@@ -6,12 +6,12 @@ from functools import partial
 
 import pytest
 
-from kingbus.pb.command_pb2 import TlsOptions
-from kingbus.procedures.guard import glance
-from kingbus.security.secrets import Secret
-from kingbus.servers.connection import SourceConnection
-from kingbus.servers.read_facts import look
-from kingbus.servers.server import OperatorAccount
+from kingbus.base.pb.command_pb2 import TlsOptions
+from kingbus.base.security.secrets import Secret
+from kingbus.failover.guard import glance
+from kingbus.mysql.servers.connection import SourceConnection
+from kingbus.mysql.servers.read_facts import look
+from kingbus.mysql.servers.server import OperatorAccount
 from tests.support import installations, servers
 from tests.support.scenes.failover import address
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER

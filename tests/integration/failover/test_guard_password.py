@@ -8,11 +8,11 @@ import httpx
 import pymysql
 import pytest
 
-from kingbus.procedures.shared.observations import OldSourceReachability
-from kingbus.procedures.shared.old_source import OldSourceController
-from kingbus.security.secrets import Secret
-from kingbus.servers.login_policy import LoginPolicy
-from kingbus.servers.server import OperatorAccount
+from kingbus.base.security.secrets import Secret
+from kingbus.failover.shared.observations import OldSourceReachability
+from kingbus.failover.shared.old_source import OldSourceController
+from kingbus.mysql.servers.login_policy import LoginPolicy
+from kingbus.mysql.servers.server import OperatorAccount
 from tests.support import processes, server_certificates, servers
 from tests.support.cluster import run_kingbus
 from tests.support.password_collector import PasswordCollector

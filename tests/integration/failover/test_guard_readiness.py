@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import pymysql
 import pytest
 
-from kingbus.admin.failover.guards import GUARD_REPORT_EXPIRY_SECONDS
+from kingbus.failover.node.guards import GUARD_REPORT_EXPIRY_SECONDS
 from tests.support import processes, servers
 from tests.support.cluster import run_kingbus
 from tests.support.promotions import PROMOTER, Estate

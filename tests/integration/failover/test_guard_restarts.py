@@ -6,16 +6,16 @@ from functools import partial
 import pymysql
 import pytest
 
+from kingbus.base.security.secrets import Secret
 from kingbus.cli.common.any_member import ClusterConnection
-from kingbus.procedures.guard.failures import FailureReporter
-from kingbus.procedures.guard.rule import GuardAction
-from kingbus.procedures.guard.steps import GuardStepExecutor
-from kingbus.procedures.rejoin.runner import RejoinOptions
-from kingbus.security.secrets import Secret
-from kingbus.servers.read_facts import look
-from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.servers.server import OperatorAccount
-from kingbus.state.instances import DatabaseInstance
+from kingbus.failover.guard.failures import FailureReporter
+from kingbus.failover.guard.rule import GuardAction
+from kingbus.failover.guard.steps import GuardStepExecutor
+from kingbus.failover.rejoin.runner import RejoinOptions
+from kingbus.mysql.servers.read_facts import look
+from kingbus.mysql.servers.replica_status import ReplicaStatus
+from kingbus.mysql.servers.server import OperatorAccount
+from kingbus.relay.state.instances import DatabaseInstance
 from tests.support import installations, processes, servers
 from tests.support.cluster import LISTENER_USER, KingbusNode, run_kingbus
 from tests.support.promotions import Estate, reconnect

@@ -4,13 +4,13 @@ from contextlib import closing
 
 import pytest
 
-from kingbus.procedures.channel.locks import PROMOTION_LOCK_NAME
-from kingbus.procedures.guard.takeover import wait_for_other_promoter
-from kingbus.procedures.shared import statements
-from kingbus.security.secrets import Secret
-from kingbus.servers.read_facts import look
-from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
-from kingbus.servers.server import OperatorAccount
+from kingbus.base.security.secrets import Secret
+from kingbus.failover.channel.locks import PROMOTION_LOCK_NAME
+from kingbus.failover.guard.takeover import wait_for_other_promoter
+from kingbus.failover.shared import statements
+from kingbus.mysql.servers.read_facts import look
+from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
+from kingbus.mysql.servers.server import OperatorAccount
 from tests.support.installations import MARIADB, MYSQL_57, MYSQL_80
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, mariadb, release
 from tests.support.waiting import wait_for

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from kingbus.source.disk.rule import DISK_HANG_SECONDS
+from kingbus.relay.source.disk.rule import DISK_HANG_SECONDS
 from tests.drills.estate.estates import linger
 from tests.support import installations, servers, skips
 from tests.support.cluster import run_kingbus

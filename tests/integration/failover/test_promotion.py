@@ -13,10 +13,10 @@ from pathlib import Path
 import pymysql
 import pytest
 
-from kingbus.procedures.shared.old_source import OldSourceController
-from kingbus.security.secrets import Secret
-from kingbus.servers.locks import find_active_backup_lock
-from kingbus.servers.server import OperatorAccount
+from kingbus.base.security.secrets import Secret
+from kingbus.failover.shared.old_source import OldSourceController
+from kingbus.mysql.servers.locks import find_active_backup_lock
+from kingbus.mysql.servers.server import OperatorAccount
 from tests.drills.estate.estates import linger
 from tests.support import processes, servers
 from tests.support.cluster import run_kingbus

@@ -6,11 +6,11 @@ from contextlib import ExitStack, closing, suppress
 import pymysql
 import pytest
 
-from kingbus.procedures.shared import statements
-from kingbus.security.secrets import Secret
-from kingbus.servers.read_facts import look
-from kingbus.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
-from kingbus.servers.server import OperatorAccount
+from kingbus.base.security.secrets import Secret
+from kingbus.failover.shared import statements
+from kingbus.mysql.servers.read_facts import look
+from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
+from kingbus.mysql.servers.server import OperatorAccount
 from tests.support import servers
 from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80

@@ -5,9 +5,9 @@ from functools import partial
 
 import pytest
 
-from kingbus.security.secrets import Secret
-from kingbus.servers.server import OperatorAccount
-from kingbus.servers.sighting import add_crash_evidence_from_binlogs, read_row_loss_risk_factors
+from kingbus.base.security.secrets import Secret
+from kingbus.mysql.servers.server import OperatorAccount
+from kingbus.mysql.servers.sighting import add_crash_evidence_from_binlogs, read_row_loss_risk_factors
 from tests.support import installations, servers
 from tests.support.scenes.failover import address
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER

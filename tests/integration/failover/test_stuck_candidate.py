@@ -17,17 +17,17 @@ from typing import Any
 import pymysql
 import pytest
 
+from kingbus.base.security.secrets import Secret
 from kingbus.cli.common.any_member import ClusterConnection
-from kingbus.procedures.channel.locks import PROMOTION_LOCK_NAME
-from kingbus.procedures.guard.other_promoter import OtherPromoter
-from kingbus.procedures.guard.runner import Guard, GuardOptions
-from kingbus.procedures.loop import SourceSwitchTimeoutError
-from kingbus.procedures.promotion.runner import Promotion, PromotionOptions
-from kingbus.procedures.rejoin.runner import RejoinOptions
-from kingbus.procedures.shared.next_source import FailoverRequest
-from kingbus.security.secrets import Secret
-from kingbus.servers.read_facts import look
-from kingbus.servers.server import OperatorAccount
+from kingbus.failover.channel.locks import PROMOTION_LOCK_NAME
+from kingbus.failover.guard.other_promoter import OtherPromoter
+from kingbus.failover.guard.runner import Guard, GuardOptions
+from kingbus.failover.promotion.runner import Promotion, PromotionOptions
+from kingbus.failover.rejoin.runner import RejoinOptions
+from kingbus.failover.shared.loop import SourceSwitchTimeoutError
+from kingbus.failover.shared.next_source import FailoverRequest
+from kingbus.mysql.servers.read_facts import look
+from kingbus.mysql.servers.server import OperatorAccount
 from tests.support import processes, servers
 from tests.support.promotions import APPLICATION, Estate, reconnect
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer

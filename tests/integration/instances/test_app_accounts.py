@@ -6,13 +6,13 @@ from functools import partial
 
 import pytest
 
-from kingbus.procedures.app_accounts.survey import list_account_warnings
-from kingbus.procedures.setup.folder.contents import generate_password
-from kingbus.procedures.setup.folder.site import Account
-from kingbus.procedures.setup.running import accounts
-from kingbus.procedures.shared.unlogged import drop_users
-from kingbus.security.secrets import Secret
-from kingbus.servers.server import OperatorAccount
+from kingbus.base.security.secrets import Secret
+from kingbus.failover.app_accounts.survey import list_account_warnings
+from kingbus.failover.shared.unlogged import drop_users
+from kingbus.mysql.servers.server import OperatorAccount
+from kingbus.setup.folder.contents import generate_password
+from kingbus.setup.folder.site import Account
+from kingbus.setup.running import accounts
 from tests.support import processes, servers
 from tests.support.advice import find_copy_command
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80, MYSQL_84

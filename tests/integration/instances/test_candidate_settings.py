@@ -5,16 +5,16 @@ from collections.abc import Sequence
 
 import pytest
 
-from kingbus.procedures.candidate_settings import (
+from kingbus.base.security.secrets import Secret
+from kingbus.failover.readiness.candidate_settings import (
     compare_settings,
     copy_settings,
     find_settings_warning,
     list_candidate_warnings,
 )
-from kingbus.security.secrets import Secret
-from kingbus.servers.behaviour.table import SETTINGS
-from kingbus.servers.dialect import ReplicationSqlDialect
-from kingbus.servers.server import OperatorAccount
+from kingbus.mysql.servers.behaviour.table import SETTINGS
+from kingbus.mysql.servers.dialect import ReplicationSqlDialect
+from kingbus.mysql.servers.server import OperatorAccount
 from tests.support import catalogue, server_certificates, servers
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80, MYSQL_84
 from tests.support.scenes.failover import address

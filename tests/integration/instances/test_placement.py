@@ -8,12 +8,12 @@ from contextlib import ExitStack, contextmanager
 
 import pytest
 
+from kingbus.base.errors import KingbusError
+from kingbus.base.security.secrets import Secret
 from kingbus.cli.common.any_member import ClusterConnection
-from kingbus.errors import KingbusError
-from kingbus.procedures.placement.move import move_replica
-from kingbus.procedures.placement.retire import retire_server
-from kingbus.security.secrets import Secret
-from kingbus.servers.server import OperatorAccount
+from kingbus.failover.placement.move import move_replica
+from kingbus.failover.placement.retire import retire_server
+from kingbus.mysql.servers.server import OperatorAccount
 from tests.support import processes
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode, run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57

@@ -11,16 +11,16 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import Address
-from kingbus.procedures.recovery.target import RestoredServer
-from kingbus.procedures.recovery.target_status import RestoredServerError
-from kingbus.procedures.shared import rights
-from kingbus.security.secrets import Secret
-from kingbus.servers.client import BlockingDatabaseClient
-from kingbus.servers.facts import DatabaseServerFacts
-from kingbus.servers.read_facts import look
-from kingbus.servers.server import AdminServerConnection
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.security.secrets import Secret
+from kingbus.failover.shared import rights
+from kingbus.mysql.servers.client import BlockingDatabaseClient
+from kingbus.mysql.servers.facts import DatabaseServerFacts
+from kingbus.mysql.servers.read_facts import look
+from kingbus.mysql.servers.server import AdminServerConnection
+from kingbus.recover.run.target import RestoredServer
+from kingbus.recover.run.target_status import RestoredServerError
 from tests.support.installations import MARIADB, MYSQL_57, Installation
 from tests.support.privileges import create_user, grant_as_advised
 from tests.support.scenes import groups

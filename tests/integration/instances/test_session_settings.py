@@ -7,14 +7,14 @@ from functools import partial
 import pytest
 import trio
 
-from kingbus.inputs.addresses import Address
-from kingbus.pb.command_pb2 import TlsOptions
-from kingbus.procedures.undo.session import Session
-from kingbus.security.secrets import Secret
-from kingbus.servers.connection import SourceConnection
-from kingbus.servers.errors import ServerRefusedError
-from kingbus.servers.server import OperatorAccount
-from kingbus.servers.server_info import SourceInfo
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.pb.command_pb2 import TlsOptions
+from kingbus.base.security.secrets import Secret
+from kingbus.mysql.servers.connection import SourceConnection
+from kingbus.mysql.servers.errors import ServerRefusedError
+from kingbus.mysql.servers.server import OperatorAccount
+from kingbus.mysql.servers.server_info import SourceInfo
+from kingbus.recover.undo.session import Session
 from tests.support.installations import MARIADB, MYSQL_57, MYSQL_80, Installation
 from tests.support.servers import (
     ADMIN_PASSWORD,

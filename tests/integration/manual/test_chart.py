@@ -22,7 +22,7 @@ from kingbus.cli.chart_hook.release import (
     check_storage,
 )
 from kingbus.cli.common.machine_login import NODE_CONFIG_ENV_VARIABLE
-from kingbus.config import model
+from kingbus.daemon.config import model
 from kingbus.version import RELEASE
 from tests.support.chart import CHART, Objects, helm, load_configurations, parse_objects, render
 from tests.support.installations import REPOSITORY

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
+from kingbus.admin.health.checks.examination import find_problems
 from kingbus.cli.doctor.replica_servers import REQUIRED_PRIVILEGES
 from kingbus.cli.status import fetch_cluster_health_report
-from kingbus.health.checks.examination import find_problems
-from kingbus.servers.privileges import WORKER_STATUS_PRIVILEGES
+from kingbus.mysql.servers.privileges import WORKER_STATUS_PRIVILEGES
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER
 from tests.support.doctor import found

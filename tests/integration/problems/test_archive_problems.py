@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.security.secrets import ClusterKeyring
+from kingbus.base.security.secrets import ClusterKeyring
 from tests.support import backups, workload
 from tests.support.installations import Installation
 from tests.support.problem_drills import Operator, Seen, drills

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from kingbus.security.authority import CERTIFICATE_LIFETIME
+from kingbus.base.security.authority import CERTIFICATE_LIFETIME
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER
 from tests.support.installations import Installation
 from tests.support.issued import issue

@@ -5,10 +5,10 @@ from typing import cast
 
 import pytest
 
-from kingbus.api_types import SyncerStatusData
-from kingbus.procedures.candidate_settings import Disputed, find_settings_warning
-from kingbus.security.secrets import Secret
-from kingbus.servers.server import OperatorAccount
+from kingbus.base.api_types import SyncerStatusData
+from kingbus.base.security.secrets import Secret
+from kingbus.failover.readiness.candidate_settings import Disputed, find_settings_warning
+from kingbus.mysql.servers.server import OperatorAccount
 from tests.support import processes, seeds, servers
 from tests.support.managed_drills import own_servers
 from tests.support.printed_commands import commands_in

@@ -63,7 +63,7 @@ class SteadyWriter(WritingThread):
 def with_short_window(directory: Path) -> Program:
     """A kingbus that judges the source's rate by 20 seconds, and not by ten minutes."""
     directory.mkdir()
-    (directory / "sitecustomize.py").write_text("from kingbus.retention import growth\ngrowth.SAMPLES = 3\n")
+    (directory / "sitecustomize.py").write_text("from kingbus.relay.retention import growth\ngrowth.SAMPLES = 3\n")
     return Program(prefix=("env", f"PYTHONPATH={directory}:{THIS_TREE.tree}"))
 
 

@@ -15,13 +15,13 @@ from tests.support.world import World
 pytestmark = pytest.mark.thorough
 
 PLACES = {
-    "span noter": "relay.noting:EntryGroupSummaryBuilder.step",
+    "span noter": "relay.log.noting:EntryGroupSummaryBuilder.step",
     "journal": "admin.journal.writer:JournalWriter._of_cluster",
     "packer": "daemon.packer:PackingTask._is_due",
-    "archiver": "archive.archiver:Archiver._note_end",
-    "recoveries": "daemon.recoveries:RecoveryExpiryManager.step",
+    "archiver": "archive.node.archiver:Archiver._note_end",
+    "recoveries": "recover.node.expiry:RecoveryExpiryManager.step",
     "reload": "daemon.configured.reload:PasswordReloader.reload",
-    "shared sender": "replicas.dump.shared_sender:CaughtUpReplicaSender._send_heartbeats",
+    "shared sender": "relay.replicas.dump.shared_sender:CaughtUpReplicaSender._send_heartbeats",
 }
 BUGS = """
 import os, pkgutil

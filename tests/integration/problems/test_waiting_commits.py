@@ -7,10 +7,10 @@ from concurrent.futures import Future, ThreadPoolExecutor
 import pymysql
 import pytest
 
+from kingbus.base.security.secrets import Secret
 from kingbus.cli.common.any_member import ClusterConnection
-from kingbus.procedures.semi_sync_off import disable_semi_sync_replication
-from kingbus.security.secrets import Secret
-from kingbus.servers.server import OperatorAccount
+from kingbus.failover.semi_sync.off import disable_semi_sync_replication
+from kingbus.mysql.servers.server import OperatorAccount
 from tests.support.managed_drills import own_servers
 from tests.support.problem_drills import Operator, drills
 from tests.support.promotions import reconnect

@@ -4,10 +4,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from kingbus.binlog.errors import MalformedEventError
-from kingbus.binlog.event_types import MYSQL_ROW_EVENT_TYPES, EventType
-from kingbus.rows.errors import NotReproducibleInSqlError, TableAlteredError
-from kingbus.rows.exact_rows import UNLOGGED_COLUMN_LITERAL
+from kingbus.mysql.binlog.errors import MalformedEventError
+from kingbus.mysql.binlog.event_types import MYSQL_ROW_EVENT_TYPES, EventType
+from kingbus.mysql.rows.errors import NotReproducibleInSqlError, TableAlteredError
+from kingbus.mysql.rows.exact_rows import UNLOGGED_COLUMN_LITERAL
 from tests.support import round_trips, servers
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80, Installation
 from tests.support.round_trips import Trips

@@ -5,13 +5,13 @@ from datetime import UTC, datetime
 
 import pytest
 
-from kingbus.binlog.gtid import GtidSet
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.security.secrets import Secret
 from kingbus.cli.common.outcomes import ExitCode
-from kingbus.inputs.addresses import Address
-from kingbus.procedures.recovery import checks
-from kingbus.procedures.recovery.target import RestoredServer
-from kingbus.procedures.recovery.target_status import RestoredServerError, RestoredServerStatus
-from kingbus.security.secrets import Secret
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.recover.run import checks
+from kingbus.recover.run.target import RestoredServer
+from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus
 from tests.drills.recovery.drills import Drill, compare, end_of, happened, interrupt, perform, recover, type_by_hand
 from tests.support import servers
 from tests.support.backups import adopt_binary_logs, backed_up, copied, last_gtid

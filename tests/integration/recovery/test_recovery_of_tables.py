@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.common.outcomes import ExitCode
-from kingbus.recovery.plan import find_missing_gtids
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.recover.plan.plan import find_missing_gtids
 from tests.support import backups, installations, servers
 from tests.support.cluster import KingbusCluster, run_kingbus
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer

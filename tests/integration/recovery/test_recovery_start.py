@@ -9,8 +9,8 @@ import subprocess
 import pymysql
 import pytest
 
-from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.common.outcomes import ExitCode
+from kingbus.mysql.binlog.gtid import GtidSet
 from tests.drills.recovery.drills import type_by_hand
 from tests.drills.recovery.hints import hint_in
 from tests.support import backups, servers

@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner
 
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.security.secrets import Secret
 from kingbus.cli.common.outcomes import ExitCode
-from kingbus.cli.recover.commands import recover_group
-from kingbus.inputs.addresses import Address
-from kingbus.procedures.undo import rights
-from kingbus.procedures.undo.session import Session
-from kingbus.security.secrets import Secret
-from kingbus.statements.statement import QualifiedTableName
+from kingbus.mysql.statements.statement import QualifiedTableName
+from kingbus.recover.commands.commands import recover_group
+from kingbus.recover.undo import rights
+from kingbus.recover.undo.session import Session
 from tests.support.installations import MARIADB, MYSQL_57, Installation
 from tests.support.journal import wait_for_story
 from tests.support.privileges import create_user, grant_as_advised

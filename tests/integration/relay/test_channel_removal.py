@@ -8,7 +8,7 @@ import socket
 import httpx
 import pytest
 
-from kingbus.storage.state_store import StateStore
+from kingbus.cluster.storage.state_store import StateStore
 from tests.support import workload
 from tests.support.channels import NamedChannel
 from tests.support.cluster import LISTENER_PASSWORD, KingbusCluster, KingbusNode

@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from kingbus.security.secrets import ClusterKeyring
+from kingbus.base.security.secrets import ClusterKeyring
 from tests.support import workload
 from tests.support.call_counts import BUDGETS, count_calls, report
 from tests.support.certificates import certificate

@@ -5,9 +5,9 @@ from pathlib import Path
 import pymysql
 import pytest
 
-from kingbus.binlog.artificial import build_event
-from kingbus.binlog.event_types import EventType
-from kingbus.binlog.header import FIRST_EVENT_POSITION, FLAG_IGNORABLE, EventHeader
+from kingbus.mysql.binlog.artificial import build_event
+from kingbus.mysql.binlog.event_types import EventType
+from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION, FLAG_IGNORABLE, EventHeader
 from tests.support import servers
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, run_kingbus
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER

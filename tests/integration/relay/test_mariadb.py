@@ -7,7 +7,7 @@ from typing import Any
 import pymysql
 import pytest
 
-from kingbus.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.gtid import GtidSet
 from tests.support import mariadb as support
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode

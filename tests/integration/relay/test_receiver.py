@@ -6,11 +6,11 @@ its transactions end, what it sends after a restart, and its own words.
 
 import pytest
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.ingest import BinlogStreamParser, ResumePoint
-from kingbus.servers.errors import SourceUnreachableError
-from kingbus.servers.wire import commands
-from kingbus.source.choice.candidates import SourceCheckError
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.ingest import BinlogStreamParser, ResumePoint
+from kingbus.mysql.servers.errors import SourceUnreachableError
+from kingbus.mysql.servers.wire import commands
+from kingbus.relay.source.choice.candidates import SourceCheckError
 from tests.support.event_kinds import every_kind_of_transaction
 from tests.support.events import BinlogFile, packets_of
 from tests.support.processes import free_port

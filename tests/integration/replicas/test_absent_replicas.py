@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from kingbus.storage.layout import REPLICA_POSITIONS_FILE
+from kingbus.cluster.storage.layout import REPLICA_POSITIONS_FILE
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
 from tests.support.doctor import found

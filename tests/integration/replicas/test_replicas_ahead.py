@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.replicas.dump.request import STATE_WAITING_FOR_SOURCE
+from kingbus.relay.replicas.dump.request import STATE_WAITING_FOR_SOURCE
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusNode, run_kingbus
 from tests.support.installations import Installation

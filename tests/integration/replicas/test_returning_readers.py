@@ -7,7 +7,7 @@ import pytest
 from pymysqlreplication import BinLogStreamReader
 from pymysqlreplication.event import XidEvent
 
-from kingbus.storage.layout import REPLICA_POSITIONS_FILE
+from kingbus.cluster.storage.layout import REPLICA_POSITIONS_FILE
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
 from tests.support.installations import Installation

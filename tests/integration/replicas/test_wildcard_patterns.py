@@ -2,8 +2,8 @@
 
 import pytest
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.recovery.plan import find_missing_gtids
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.recover.plan.plan import find_missing_gtids
 from tests.support import servers
 from tests.support.waiting import wait_for
 from tests.support.world import World

@@ -10,7 +10,7 @@ from typing import Any
 import pymysql
 import pytest
 
-from kingbus.security.secrets import ClusterKeyring
+from kingbus.base.security.secrets import ClusterKeyring
 from tests.support import installations
 from tests.support.cluster import LISTENER_PASSWORD, KingbusNode, run_kingbus
 from tests.support.installations import Installation

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.storage.layout import PASSWORD_DIGESTS_FILE
+from kingbus.cluster.storage.layout import PASSWORD_DIGESTS_FILE
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
 from tests.support.installations import Installation

@@ -6,7 +6,7 @@ from typing import Self
 
 import pytest
 
-from kingbus.procedures.setup.folder.folder import Folder
+from kingbus.setup.folder.folder import Folder
 from tests.support import processes, servers
 from tests.support.installations import MYSQL_57
 from tests.support.scenes.setups import SetupScene, address_of

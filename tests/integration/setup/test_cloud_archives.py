@@ -5,8 +5,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from kingbus import config
-from kingbus.procedures.setup.folder.bundle import NODE_CONFIG
+from kingbus.daemon import config
+from kingbus.setup.folder.bundle import NODE_CONFIG
 from tests.support import emulators, servers
 from tests.support.scenes.setups import SetupScene
 from tests.support.waiting import wait_for

@@ -4,11 +4,11 @@ from contextlib import closing
 
 import pytest
 
-from kingbus.procedures.setup.folder.site import Account
-from kingbus.procedures.setup.running import logged_accounts
-from kingbus.security.secrets import Secret
-from kingbus.servers.read_facts import look
-from kingbus.servers.server import OperatorAccount
+from kingbus.base.security.secrets import Secret
+from kingbus.mysql.servers.read_facts import look
+from kingbus.mysql.servers.server import OperatorAccount
+from kingbus.setup.folder.site import Account
+from kingbus.setup.running import logged_accounts
 from tests.support import servers, workload
 from tests.support.installations import MYSQL_80
 from tests.support.world import World

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.gtid import GtidSet
 from tests.drills.clients import toolchains
 from tests.drills.primary import databases, judges
 from tests.drills.primary.lives import DEBEZIUM, PYTHON

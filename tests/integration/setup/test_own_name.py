@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.net.own_machine import OwnPort
-from kingbus.procedures.setup.folder.bundle import NODE_CONFIG
+from kingbus.base.net.own_machine import OwnPort
+from kingbus.setup.folder.bundle import NODE_CONFIG
 from tests.support import installations, processes, skips
 from tests.support.certificates import certificate
 from tests.support.networks import inside, ip, own_network

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 import pymysql
 import pytest
 
-from kingbus.procedures.setup.folder.site import SNAPSHOT_PASSWORD_FILE, SNAPSHOT_USER, Site
+from kingbus.setup.folder.site import SNAPSHOT_PASSWORD_FILE, SNAPSHOT_USER, Site
 from tests.drills.clients import toolchains
 from tests.drills.primary import databases, judges
 from tests.drills.primary.readers import Connector

@@ -8,9 +8,9 @@ import pytest
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.admin.api.client_tls import ClientTls
-from kingbus.procedures.setup.folder.bundle import NODE_CONFIG
-from kingbus.procedures.setup.folder.folder import Folder
-from kingbus.procedures.setup.folder.site import Site
+from kingbus.setup.folder.bundle import NODE_CONFIG
+from kingbus.setup.folder.folder import Folder
+from kingbus.setup.folder.site import Site
 from tests.support import installations, servers
 from tests.support.promotions import reconnect
 from tests.support.scenes.setups import SetupScene, address_of

@@ -13,13 +13,13 @@ from pathlib import Path
 
 import pytest
 
-from kingbus import config
-from kingbus.cli.setup.install import require_usable_bucket
-from kingbus.procedures.setup.folder import bundle as names
-from kingbus.procedures.setup.folder.bundle import Bundle
-from kingbus.procedures.setup.folder.site import SetupError
-from kingbus.storage.directory import NodeIdentity
-from kingbus.storage.layout import LOCK_FILE
+from kingbus.cluster.storage.directory import NodeIdentity
+from kingbus.cluster.storage.layout import LOCK_FILE
+from kingbus.daemon import config
+from kingbus.setup.commands.install import require_usable_bucket
+from kingbus.setup.folder import bundle as names
+from kingbus.setup.folder.bundle import Bundle
+from kingbus.setup.folder.site import SetupError
 from tests.support import processes
 from tests.support.installations import REPOSITORY
 from tests.support.s3_server import ACCESS_KEY, BUCKET, SECRET_KEY, S3Server

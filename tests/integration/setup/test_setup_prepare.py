@@ -7,7 +7,7 @@ import stat
 import pymysql
 import pytest
 
-from kingbus.procedures.setup.folder.site import Site
+from kingbus.setup.folder.site import Site
 from tests.support import installations, processes, servers
 from tests.support.cluster import run_kingbus
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER

@@ -15,9 +15,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.admin.api.client_tls import ClientTls
-from kingbus.procedures.setup.folder.folder import Folder
-from kingbus.security.authority import TrustedAuthorities
-from kingbus.security.secrets import Secret
+from kingbus.base.security.authority import TrustedAuthorities
+from kingbus.base.security.secrets import Secret
+from kingbus.setup.folder.folder import Folder
 from tests.support import servers
 from tests.support.installations import MYSQL_57
 from tests.support.scenes.setups import SetupScene, address_of

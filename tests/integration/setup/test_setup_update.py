@@ -7,7 +7,7 @@ import shutil
 import pymysql
 import pytest
 
-from kingbus.procedures.setup.folder.site import Site
+from kingbus.setup.folder.site import Site
 from tests.support import servers
 from tests.support.promotions import reconnect
 from tests.support.proxies import real_proxies

@@ -4,9 +4,9 @@ import uuid
 
 import pytest
 
-from kingbus.servers.questions import SourceQueries
-from kingbus.servers.survey import read_source_configuration_report
-from kingbus.source.choice.advice import check_source_settings
+from kingbus.mysql.servers.questions import SourceQueries
+from kingbus.mysql.servers.survey import read_source_configuration_report
+from kingbus.relay.source.choice.advice import check_source_settings
 from tests.support import servers
 from tests.support.world import World
 

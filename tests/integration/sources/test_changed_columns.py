@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from kingbus.source.choice.columns import LoggedTable, compare_columns
+from kingbus.relay.source.choice.columns import LoggedTable, compare_columns
 from tests.support import installations
 from tests.support.scenes.columns import COLUMNS, OF_MYSQL, WITH_MEMBERS
 from tests.support.source.position_scene import Scene

@@ -6,9 +6,9 @@ import os
 import pymysql
 import pytest
 
-from kingbus.binlog.event_types import EventType
-from kingbus.binlog.mariadb import MariaDBGtid
-from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
+from kingbus.mysql.binlog.event_types import EventType
+from kingbus.mysql.binlog.mariadb import MariaDBGtid
+from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER
 from tests.support.installations import Installation

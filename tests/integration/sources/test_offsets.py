@@ -8,7 +8,7 @@ import pytest
 from pymysqlreplication import BinLogStreamReader
 from pymysqlreplication.row_event import WriteRowsEvent
 
-from kingbus.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.gtid import GtidSet
 from tests.support.installations import MARIADB, MYSQL_80, release
 from tests.support.scenes.failover import address, promote
 from tests.support.scenes.pass_through import SOURCE_PASSWORD, Scene, make_scene, refusal, rows

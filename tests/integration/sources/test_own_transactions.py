@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from pymysql import MySQLError
 
-from kingbus.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.gtid import GtidSet
 from tests.support import lost_cluster, servers, workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode, run_kingbus
 from tests.support.installations import Installation

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.gtid import GtidSet
 from tests.support import workload
 from tests.support.installations import Installation
 from tests.support.scenes.failover import address, assert_equal, attach, promote, wait_pulling

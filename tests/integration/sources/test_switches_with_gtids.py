@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from kingbus.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.gtid import GtidSet
 from tests.support import installations
 from tests.support.scenes.failover import address, promote
 from tests.support.scenes.standbys import primary, relay, standby, wait_received

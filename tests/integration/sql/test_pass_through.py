@@ -16,10 +16,10 @@ from pymysql.constants import CLIENT
 from pymysqlreplication import BinLogStreamReader
 from pymysqlreplication.row_event import WriteRowsEvent
 
-from kingbus.mysql.constants import Command
-from kingbus.mysql.packet import frame_payload_as_packets
-from kingbus.mysql.raw_result import RawColumn
-from kingbus.servers.dialect import ReplicationSqlDialect
+from kingbus.mysql.protocol.constants import Command
+from kingbus.mysql.protocol.packet import frame_payload_as_packets
+from kingbus.mysql.protocol.raw_result import RawColumn
+from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from tests.support.installations import tool
 from tests.support.scenes import semi_sync
 from tests.support.scenes.pass_through import (

@@ -8,7 +8,7 @@ from typing import Any
 import pymysql
 import pytest
 
-from kingbus.mysql.constants import Command
+from kingbus.mysql.protocol.constants import Command
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER
 from tests.support.installations import MARIADB, REPOSITORY, Installation
 from tests.support.scenes.pass_through import SOURCE_PASSWORD, Scene, make_scene, prepare, rows, until_eof

@@ -7,9 +7,9 @@ from typing import Any
 import pymysql
 import pytest
 
-from kingbus.mysql.commands import BinlogDumpCommand, encode_binlog_dump_command
-from kingbus.mysql.constants import Command, DumpFlag
-from kingbus.sql.table_columns import INFORMATION_SCHEMA_COLUMN_SPECS, PERFORMANCE_SCHEMA_COLUMN_SPECS
+from kingbus.mysql.protocol.commands import BinlogDumpCommand, encode_binlog_dump_command
+from kingbus.mysql.protocol.constants import Command, DumpFlag
+from kingbus.relay.sql.table_columns import INFORMATION_SCHEMA_COLUMN_SPECS, PERFORMANCE_SCHEMA_COLUMN_SPECS
 from tests.support import servers
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_56, MYSQL_57, MYSQL_80, MYSQL_84
 from tests.support.scenes.pass_through import PASSWORD, SOURCE_PASSWORD, Scene, make_scene, rows

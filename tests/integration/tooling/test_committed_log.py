@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from kingbus.state.command import decode_command
-from kingbus.storage.log import RaftLogStore
-from kingbus.storage.state_store import StateStore
+from kingbus.cluster.storage.log import RaftLogStore
+from kingbus.cluster.storage.state_store import StateStore
+from kingbus.relay.state.command import decode_command
 from tests.support import repeated_binlog
 from tests.support.cluster import KingbusNode
 from tests.support.committed_log import halt, store_as_committed

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX
+from kingbus.relay.state.command import COMMAND_FORMAT_VERSION_MAX
 from tests.support import workload
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, run_kingbus
 from tests.support.installations import Installation

@@ -11,10 +11,10 @@ from pathlib import Path
 import pymysql
 import pytest
 
-from kingbus.procedures.setup.folder import bundle
-from kingbus.procedures.setup.folder.folder import Folder
-from kingbus.procedures.setup.folder.site import GUARDED, RELAY_ONLY, Site
-from kingbus.procedures.setup.update.recovery import recover
+from kingbus.setup.folder import bundle
+from kingbus.setup.folder.folder import Folder
+from kingbus.setup.folder.site import GUARDED, RELAY_ONLY, Site
+from kingbus.setup.update.recovery import recover
 from tests.support.cluster import run_kingbus
 from tests.support.scenes.setups import SetupScene, address_of
 from tests.support.stored_sites import SITES, Stage, install_again, start_servers

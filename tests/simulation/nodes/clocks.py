@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from kingbus.base.pb.command_pb2 import Command, Purge
+from kingbus.cluster.storage.directory import DataDirectory
 from kingbus.daemon.timekeeper import Timekeeper
-from kingbus.pb.command_pb2 import Command, Purge
-from kingbus.state.proven_time import ProvenClock
-from kingbus.state.retention import RetentionPolicy, decide_automatic_purge
-from kingbus.storage.directory import DataDirectory
+from kingbus.relay.state.proven_time import ProvenClock
+from kingbus.relay.state.retention import RetentionPolicy, decide_automatic_purge
 
 if TYPE_CHECKING:
     from tests.simulation.nodes.member import Member

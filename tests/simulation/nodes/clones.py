@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from kingbus.membership.cluster import Cluster
-from kingbus.node.bootstrap import BootstrapResult
-from kingbus.node.discovery import fetch_cluster_info
-from kingbus.node.errors import StaleDataDirectoryError
-from kingbus.node.restart_check import check_restart, draw_process_id
+from kingbus.base.membership.cluster import Cluster
+from kingbus.cluster.node.bootstrap import BootstrapResult
+from kingbus.cluster.node.discovery import fetch_cluster_info
+from kingbus.cluster.node.errors import StaleDataDirectoryError
+from kingbus.cluster.node.restart_check import check_restart, draw_process_id
+from kingbus.cluster.storage.directory import NodeIdentity
 from kingbus.raft.types import HardState, Message, MessageType
-from kingbus.storage.directory import NodeIdentity
 from kingbus.transport.clones import list_witnesses
 from kingbus.transport.errors import CloneError
 from kingbus.transport.transport import Transport

@@ -6,14 +6,14 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from kingbus.cluster.storage.log import RaftLogStore
+from kingbus.cluster.storage.packing import SegmentPacker
+from kingbus.cluster.storage.state_store import StateStore
 from kingbus.daemon.copy.donating import DataFileDonorService
 from kingbus.daemon.copy.recipient import Recipient
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.raft.types import Entry
-from kingbus.state.command import head_bytes
-from kingbus.storage.log import RaftLogStore
-from kingbus.storage.packing import SegmentPacker
-from kingbus.storage.state_store import StateStore
+from kingbus.relay.state.command import head_bytes
 from tests.simulation.nodes.disks import VirtualRunner
 
 if TYPE_CHECKING:

@@ -18,16 +18,21 @@ from typing import Any
 
 import trio
 
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.cluster.storage.at_rest import (
+    PLAIN_LOG_ENCODING,
+    LogEncodingSettings,
+    LogEncryptionKey,
+    LogEncryptionKeyring,
+)
+from kingbus.cluster.storage.crash_scan import discard_torn, has_incomplete_first_write, log_has_raft_state
+from kingbus.cluster.storage.database import Database
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.files import LocalFileSystem
+from kingbus.cluster.storage.layout import RAFT_LOG_DIRECTORY, ROCKSDB_DIRECTORY
+from kingbus.cluster.storage.log import RaftLogStore, RaftLogWriteRequest
+from kingbus.cluster.storage.state_store import StateStore
 from kingbus.raft.types import Entry, HardState
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, LogEncodingSettings, LogEncryptionKey, LogEncryptionKeyring
-from kingbus.storage.crash_scan import discard_torn, has_incomplete_first_write, log_has_raft_state
-from kingbus.storage.database import Database
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.files import LocalFileSystem
-from kingbus.storage.layout import RAFT_LOG_DIRECTORY, ROCKSDB_DIRECTORY
-from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
-from kingbus.storage.state_store import StateStore
 from tests.simulation.storage import CheckedLog
 from tests.support.storage.simulated_disk import PowerLostError, SimulatedDisk
 

@@ -14,31 +14,36 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from kingbus.membership.cluster import Cluster
-from kingbus.node.admission import Admission, Wait, WaitKind
-from kingbus.node.bootstrap import BootstrapConfig, BootstrapResult, prepare_node_start, write_member_removed_marker
-from kingbus.node.core import to_raft_conf_state
-from kingbus.node.discovery import fetch_cluster_info, register_discovery_rpc_handlers
-from kingbus.node.errors import BootstrapError, MemberRemovedError, RestartError
-from kingbus.node.inquiry import Inquiry
-from kingbus.node.machine import CommittedEntryBatch, FastPathComponents
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.node.restart_check import check_restart, draw_process_id
-from kingbus.raft.raw_node import RawNode
-from kingbus.raft.ready import Role
-from kingbus.raft.types import ConfState, Entry, EntryType, Message
-from kingbus.relay.noting import EntryGroupSummaryBuilder
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.relay.snapshots import RelaySnapshots
-from kingbus.source.receiver import BinlogReceiver
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.errors import FatalStorageError
-from kingbus.storage.snapshot_files import (
+from kingbus.base.membership.cluster import Cluster
+from kingbus.cluster.node.admission import Admission, Wait, WaitKind
+from kingbus.cluster.node.bootstrap import (
+    BootstrapConfig,
+    BootstrapResult,
+    prepare_node_start,
+    write_member_removed_marker,
+)
+from kingbus.cluster.node.core import to_raft_conf_state
+from kingbus.cluster.node.discovery import fetch_cluster_info, register_discovery_rpc_handlers
+from kingbus.cluster.node.errors import BootstrapError, MemberRemovedError, RestartError
+from kingbus.cluster.node.inquiry import Inquiry
+from kingbus.cluster.node.machine import CommittedEntryBatch, FastPathComponents
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.cluster.node.restart_check import check_restart, draw_process_id
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.errors import FatalStorageError
+from kingbus.cluster.storage.snapshot_files import (
     resume_snapshot_install,
     seed_empty_database_from_snapshot,
     write_log_start_snapshot_file,
 )
-from kingbus.storage.state_store import StateStore
+from kingbus.cluster.storage.state_store import StateStore
+from kingbus.raft.raw_node import RawNode
+from kingbus.raft.ready import Role
+from kingbus.raft.types import ConfState, Entry, EntryType, Message
+from kingbus.relay.log.noting import EntryGroupSummaryBuilder
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.log.snapshots import RelaySnapshots
+from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.transport.transport import Transport
 from tests.simulation.nodes.clones import refuse_messages_of_clones
 from tests.simulation.nodes.copies import Copies

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from kingbus.membership.cluster import Cluster
+from kingbus.base.membership.cluster import Cluster
 from tests.simulation.nodes.member import Member
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ import random
 from dataclasses import dataclass, replace
 from typing import Any
 
-from kingbus.node.status import NodeSettings
+from kingbus.cluster.node.status import NodeSettings
 from tests.simulation.drawn import DrawnOptions, Faults, draw_faults
 
 FAULTS: Faults = {

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from kingbus.binlog.event_types import EventType
-from kingbus.binlog.events import HeartbeatEvent, RotateEvent
-from kingbus.binlog.header import FIRST_EVENT_POSITION, EventHeader
-from kingbus.mysql import errors
-from kingbus.replicas.dump.dump import run_binlog_dump
-from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
+from kingbus.mysql.binlog.event_types import EventType
+from kingbus.mysql.binlog.events import HeartbeatEvent, RotateEvent
+from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION, EventHeader
+from kingbus.mysql.protocol import errors
+from kingbus.relay.replicas.dump.dump import run_binlog_dump
+from kingbus.relay.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
 from tests.simulation.nodes.member import Identity
 from tests.simulation.replica import CRC_BYTES, Place
 

@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING, Any
 
 import trio
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.resume import ResumePoint
-from kingbus.mysql.commands import BinlogDumpCommand, BinlogDumpGtidCommand, decode_command
-from kingbus.mysql.constants import Capability
-from kingbus.mysql.result_charsets import UTF8
-from kingbus.pb.command_pb2 import TlsOptions
-from kingbus.security.secrets import Secret
-from kingbus.servers.connection import DUMP_SILENCE_SECONDS_MAX, SOURCE_HEARTBEAT_PERIOD_SECONDS
-from kingbus.servers.errors import SourceUnreachableError
-from kingbus.servers.hourly_limits import HourlyLimits, PollBudget
-from kingbus.servers.server_info import SourceInfo, SourcePollResult, SourceSettings
+from kingbus.base.pb.command_pb2 import TlsOptions
+from kingbus.base.security.secrets import Secret
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.resume import ResumePoint
+from kingbus.mysql.protocol.commands import BinlogDumpCommand, BinlogDumpGtidCommand, decode_command
+from kingbus.mysql.protocol.constants import Capability
+from kingbus.mysql.protocol.result_charsets import UTF8
+from kingbus.mysql.servers.connection import DUMP_SILENCE_SECONDS_MAX, SOURCE_HEARTBEAT_PERIOD_SECONDS
+from kingbus.mysql.servers.errors import SourceUnreachableError
+from kingbus.mysql.servers.hourly_limits import HourlyLimits, PollBudget
+from kingbus.mysql.servers.server_info import SourceInfo, SourcePollResult, SourceSettings
 from tests.simulation.source import Connection
 
 if TYPE_CHECKING:

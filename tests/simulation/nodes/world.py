@@ -15,13 +15,13 @@ from typing import Any
 
 import trio
 
-from kingbus.errors import KingbusError
-from kingbus.membership.cluster import Cluster
-from kingbus.node.core import to_raft_conf_state
-from kingbus.pb.command_pb2 import Command, MemberAttributes, Purge, SourceConfig
+from kingbus.base.errors import KingbusError
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.pb.command_pb2 import Command, MemberAttributes, Purge, SourceConfig
+from kingbus.cluster.node.core import to_raft_conf_state
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.raft.types import ConfState, Entry, Message
-from kingbus.state.command import encode_command
+from kingbus.relay.state.command import encode_command
 from tests.simulation.checks import Checks
 from tests.simulation.nodes.clocks import Clocks
 from tests.simulation.nodes.clones import Clones

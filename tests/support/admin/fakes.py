@@ -13,7 +13,6 @@ import trio
 from kingbus.admin.api.errors import ConflictError, UnavailableError
 from kingbus.admin.api.replies import MeasuresData
 from kingbus.admin.channels.source import SourceOperations
-from kingbus.admin.failover.reach import PROBE_RPC_METHOD as REACH_METHOD
 from kingbus.admin.keys.announcements import KeyAndCertificateAnnouncer
 from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.service.operations import AdminOperationRegistry, NodeServices
@@ -21,36 +20,37 @@ from kingbus.admin.status.cluster_status import STATUS_RPC_METHOD as STATUS_METH
 from kingbus.admin.status.history import HISTORY_RPC_METHOD as HISTORY_METHOD
 from kingbus.admin.status.node_health import NodeHealthCallbacks
 from kingbus.archive.errors import ArchiveEncryptionKeyError
-from kingbus.binlog.gtid import GtidSet
-from kingbus.broadcast import BroadcastNotification
-from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
-from kingbus.membership.member import Member, derive_member_id
-from kingbus.metrics import ReceiverMetrics
-from kingbus.mysql.errors import MySQLError
-from kingbus.node.errors import JoiningNodeUnreachableError, NotLeaderError
-from kingbus.node.lag import MemberLag
-from kingbus.node.status import NodeStatus, PeerStatus, SnapshotCatchUpProgress
-from kingbus.pb.command_pb2 import ServerConfig, SourceConfig, User
-from kingbus.pb.record_pb2 import FileRow
-from kingbus.problems import Problem
-from kingbus.relay.file_content import OffsetPastFileEndError
-from kingbus.replicas.connections import ReplicaStatus
-from kingbus.retention.purger import ReplicaPurgeForecast, UnknownBinlogFileError
-from kingbus.security.authority import AuthorityLineage, TrustedAuthorities
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.servers.errors import SourceDownError, SourceRefusedError, SourceUnreachableError
-from kingbus.servers.server_info import SourceInfo
-from kingbus.source.choice.candidates import SourceCandidateChecker
-from kingbus.source.choice.fitness import PromotionAssessment
-from kingbus.source.choice.inputs import SourceDecisionContext
-from kingbus.source.choice.inquiry import SourceExaminer, SourceLoginParameters
-from kingbus.source.choice.records import SourceChoiceStore
-from kingbus.source.monitor.monitor import ReplicationConnectionState
-from kingbus.source.spare import SpareSourceConnectionPool
-from kingbus.source.start_check import StartCheck
-from kingbus.state import command as codec
-from kingbus.state.relay_state import RelayState
-from kingbus.storage.at_rest import LogEncodingStatus
+from kingbus.base.broadcast import BroadcastNotification
+from kingbus.base.membership.cluster import ChangeKind, Cluster, MemberChange
+from kingbus.base.membership.member import Member, derive_member_id
+from kingbus.base.metrics import ReceiverMetrics
+from kingbus.base.pb.command_pb2 import ServerConfig, SourceConfig, User
+from kingbus.base.pb.record_pb2 import FileRow
+from kingbus.base.problems import Problem
+from kingbus.base.security.authority import AuthorityLineage, TrustedAuthorities
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.cluster.node.errors import JoiningNodeUnreachableError, NotLeaderError
+from kingbus.cluster.node.lag import MemberLag
+from kingbus.cluster.node.status import NodeStatus, PeerStatus, SnapshotCatchUpProgress
+from kingbus.cluster.storage.at_rest import LogEncodingStatus
+from kingbus.failover.node.reach import PROBE_RPC_METHOD as REACH_METHOD
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.protocol.errors import MySQLError
+from kingbus.mysql.servers.errors import SourceDownError, SourceRefusedError, SourceUnreachableError
+from kingbus.mysql.servers.server_info import SourceInfo
+from kingbus.relay.log.file_content import OffsetPastFileEndError
+from kingbus.relay.replicas.connections import ReplicaStatus
+from kingbus.relay.retention.purger import ReplicaPurgeForecast, UnknownBinlogFileError
+from kingbus.relay.source.choice.candidates import SourceCandidateChecker
+from kingbus.relay.source.choice.fitness import PromotionAssessment
+from kingbus.relay.source.choice.inputs import SourceDecisionContext
+from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParameters
+from kingbus.relay.source.choice.records import SourceChoiceStore
+from kingbus.relay.source.monitor.monitor import ReplicationConnectionState
+from kingbus.relay.source.spare import SpareSourceConnectionPool
+from kingbus.relay.source.start_check import StartCheck
+from kingbus.relay.state import command as codec
+from kingbus.relay.state.relay_state import RelayState
 from kingbus.transport.call import BODY_BYTES_MAX
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.replicas.served_properties import MemorySource

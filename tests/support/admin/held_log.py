@@ -1,6 +1,6 @@
 """Gives a member in memory a log to recover from."""
 
-from kingbus.pb.command_pb2 import ServerConfig
+from kingbus.base.pb.command_pb2 import ServerConfig
 from tests.support.admin.fakes import Member1
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids
 from tests.support.relay_node import RelayNode

@@ -8,9 +8,9 @@ import trio
 
 from kingbus.admin.http.access import AsgiApp, AsgiMessage, AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.http.server import serve_http
-from kingbus.inputs.addresses import Address
-from kingbus.net.connection_limits import ConnectionLimiter
-from kingbus.net.sockets import bound_address, open_listening_socket
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.net.connection_limits import ConnectionLimiter
+from kingbus.base.net.sockets import bound_address, open_listening_socket
 
 
 async def echo(scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:

@@ -11,10 +11,10 @@ import trio.testing
 from kingbus.admin.http.access import AsgiApp
 from kingbus.admin.http.server import create_metrics_app, serve_http
 from kingbus.admin.http.tls import HttpPortTlsConfig
-from kingbus.inputs.addresses import Address
-from kingbus.net.connection_limits import ConnectionLimiter
-from kingbus.net.sockets import bound_address, open_listening_socket
-from kingbus.security.revocations import RevokedClientCertificates
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.net.connection_limits import ConnectionLimiter
+from kingbus.base.net.sockets import bound_address, open_listening_socket
+from kingbus.base.security.revocations import RevokedClientCertificates
 
 
 async def _fine() -> bytes:

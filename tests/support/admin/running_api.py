@@ -10,11 +10,11 @@ from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.app import create_app
 from kingbus.admin.http.server import serve_http
 from kingbus.admin.http.tls import HttpPortTlsConfig
-from kingbus.inputs.addresses import Address
-from kingbus.net.sockets import bound_address, open_listening_socket
-from kingbus.security.authority import ClusterCertificateAuthority
-from kingbus.security.certificate_files import read_certificate_and_key
-from kingbus.security.secrets import Secret
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.net.sockets import bound_address, open_listening_socket
+from kingbus.base.security.authority import ClusterCertificateAuthority
+from kingbus.base.security.certificate_files import read_certificate_and_key
+from kingbus.base.security.secrets import Secret
 from tests.support.admin.fakes import Pair
 from tests.support.issued import issue
 

@@ -1,6 +1,6 @@
 """Builds binlog files, and archives them."""
 
-from kingbus.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.gtid import GtidSet
 from tests.support.archived_node import ArchivedNode
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids
 from tests.support.relay_node import RelayNode

@@ -5,15 +5,15 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.catalogue import ArchivedFileCatalogue
-from kingbus.archive.restore_plan import RestorePlan, plan_restore
-from kingbus.archive.restored_log import RestoredLogWriter
-from kingbus.membership.cluster import Cluster
-from kingbus.relay.relays import RelayStateMachine
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.log import RaftLogStore
-from kingbus.storage.state_store import StateStore
+from kingbus.archive.files.archived_file import ArchivedFile
+from kingbus.archive.files.catalogue import ArchivedFileCatalogue
+from kingbus.archive.restore.log import RestoredLogWriter
+from kingbus.archive.restore.plan import RestorePlan, plan_restore
+from kingbus.base.membership.cluster import Cluster
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.log import RaftLogStore
+from kingbus.cluster.storage.state_store import StateStore
+from kingbus.relay.log.relays import RelayStateMachine
 from tests.support.archive.files import files_of
 from tests.support.archived_node import ArchivedNode, small_chunks
 from tests.support.memory_store import MemoryStore

@@ -1,9 +1,9 @@
 """An archive with a `keep` setting."""
 
-from kingbus.archive.archived_file import ArchivedFile
-from kingbus.archive.backup_mirror import BackupListArchiver
-from kingbus.archive.cleanup import ArchiveCleaner
-from kingbus.archive.keep_policy import RetentionLimits
+from kingbus.archive.files.archived_file import ArchivedFile
+from kingbus.archive.node.backup_mirror import BackupListArchiver
+from kingbus.archive.node.cleanup import ArchiveCleaner
+from kingbus.archive.node.keep_policy import RetentionLimits
 from tests.support.archive.files import archived
 from tests.support.archived_node import ArchivedNode
 from tests.support.relay_node import run_inline

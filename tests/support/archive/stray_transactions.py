@@ -2,8 +2,8 @@
 
 from collections.abc import Awaitable, Callable
 
-from kingbus.pb.command_pb2 import Command, SourceChoice
-from kingbus.replicas.dump.request import DumpRequest
+from kingbus.base.pb.command_pb2 import Command, SourceChoice
+from kingbus.relay.replicas.dump.request import DumpRequest
 from tests.support.changes import START, change
 from tests.support.relay_logs import UUID_A, UUID_B, BinlogFile, Cutter, gtids, session_command
 from tests.support.relay_node import RelayNode, Replica

@@ -1,6 +1,6 @@
 """Builds TABLE_MAP and row events."""
 
-from kingbus.binlog.artificial import build_event
+from kingbus.mysql.binlog.artificial import build_event
 
 TABLE_MAP, WRITE, UPDATE, DELETE, QUERY, PAYLOAD = 19, 30, 31, 32, 2, 40
 TABLE_ID = (77).to_bytes(6, "little")

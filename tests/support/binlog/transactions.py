@@ -2,7 +2,7 @@
 
 from uuid import UUID
 
-from kingbus.binlog.event_types import EventType
+from kingbus.mysql.binlog.event_types import EventType
 from tests.support.binlog.row_events import COLUMNS, TABLE_ID, WRITE, event, row, rows_event
 from tests.support.events import query
 

@@ -1,7 +1,7 @@
 """The status of restored servers."""
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.procedures.recovery.target_status import RestoredServerStatus
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.recover.run.target_status import RestoredServerStatus
 
 SOURCE = "aaaaaaaa-0000-0000-0000-000000000001"
 OWN = "bbbbbbbb-0000-0000-0000-000000000002"

@@ -7,11 +7,11 @@ from types import MappingProxyType
 
 import trio
 
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.security.authority import MEMBER_ORGANIZATIONAL_UNIT, MemberCertificateIdentity
+from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
-from kingbus.membership.cluster import Cluster
 from kingbus.raft.types import Entry, Message, MessageType
-from kingbus.security.authority import MEMBER_ORGANIZATIONAL_UNIT, MemberCertificateIdentity
-from kingbus.security.secrets import ClusterKeyring
 from kingbus.transport.connection import open_listener
 from kingbus.transport.peer import SilentEvents, Timings
 from kingbus.transport.transport import Transport

@@ -1,8 +1,8 @@
 """Replicas as `kingbus status` gets them from the API."""
 
-from kingbus.replicas.connections import ReplicaStatus
-from kingbus.retention.purger import ReplicaPurgeForecast
-from kingbus.state.retention import OldestBinlogNeededByReplica
+from kingbus.relay.replicas.connections import ReplicaStatus
+from kingbus.relay.retention.purger import ReplicaPurgeForecast
+from kingbus.relay.state.retention import OldestBinlogNeededByReplica
 
 
 def attached(uuid: str, *, lag_bytes: int = 0, seen_as: str = "") -> ReplicaStatus:

@@ -9,10 +9,10 @@ import pytest
 from kingbus.admin.api.replies import MeasuresData
 from kingbus.admin.common.views import describe_problems
 from kingbus.admin.status import cluster_status
+from kingbus.base.pb.command_pb2 import ServerConfig, SourceConfig
+from kingbus.base.problems import Problem, ProblemCode
 from kingbus.cli.status import fetch_cluster_health_report
-from kingbus.pb.command_pb2 import ServerConfig, SourceConfig
-from kingbus.problems import Problem, ProblemCode
-from kingbus.state.old_records import derive_journal_warning_code
+from kingbus.relay.state.old_records import derive_journal_warning_code
 from tests.support.admin.fakes import FakeArchive, FakeReceiverStatus, Pair
 from tests.support.admin.running_api import RunningApi
 from tests.support.health.replicas import attached

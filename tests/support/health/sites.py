@@ -5,13 +5,9 @@ import time
 from typing import Any
 
 from kingbus.admin.api import replies, schema
+from kingbus.admin.health.checks.examination import find_problems
 from kingbus.cli.status import _print_status_report
-from kingbus.health.checks.examination import find_problems
-from kingbus.state.failover_obstacles import (
-    END_MAINTENANCE_COMMAND,
-    PAUSE_OBSTACLE,
-    describe_obstacle,
-)
+from kingbus.relay.state.failover_obstacles import END_MAINTENANCE_COMMAND, PAUSE_OBSTACLE, describe_obstacle
 from tests.support.health.reports import Captured, Facts
 
 DB1, DB2, DB3 = "db1:3306", "db2:3306", "db3:3306"

@@ -1,11 +1,11 @@
 """Logins to the server side of the protocol."""
 
-from kingbus.mysql import auth
-from kingbus.mysql.constants import Capability
-from kingbus.mysql.errors import access_denied_error
-from kingbus.mysql.messages import HandshakeResponse
-from kingbus.mysql.packet import frame_payload_as_packets
-from kingbus.mysql.server import (
+from kingbus.mysql.protocol import auth
+from kingbus.mysql.protocol.constants import Capability
+from kingbus.mysql.protocol.errors import access_denied_error
+from kingbus.mysql.protocol.messages import HandshakeResponse
+from kingbus.mysql.protocol.packet import frame_payload_as_packets
+from kingbus.mysql.protocol.server import (
     ConnectionPhase,
     LoginAccepted,
     LoginRefused,

@@ -5,11 +5,11 @@ import random
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from kingbus.membership.cluster import Cluster
-from kingbus.membership.member import Member
-from kingbus.node.machine import FastPathComponents
-from kingbus.node.raft_driver import RaftDriver
-from kingbus.node.status import NodeSettings
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.membership.member import Member
+from kingbus.cluster.node.machine import FastPathComponents
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.cluster.node.status import NodeSettings
 from kingbus.raft.types import HardState, Message, MessageType
 from tests.support.memory_node import Disk, MemoryLog, MemoryMachine
 

@@ -2,11 +2,11 @@
 
 from pathlib import Path
 
-from kingbus.pb.record_pb2 import Members
+from kingbus.base.pb.record_pb2 import Members
+from kingbus.cluster.storage.snapshot_files import encode_snapshot_payload
+from kingbus.cluster.storage.state_store import StateStore
 from kingbus.raft.types import ConfState, Snapshot
-from kingbus.relay.snapshots import RelaySnapshots
-from kingbus.storage.snapshot_files import encode_snapshot_payload
-from kingbus.storage.state_store import StateStore
+from kingbus.relay.log.snapshots import RelaySnapshots
 from tests.support.relay_node import RelayNode, run_inline
 
 # -- snapshots ------------------------------------------------------------------------------------

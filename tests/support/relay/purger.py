@@ -7,16 +7,16 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
-from kingbus.pb.record_pb2 import FileRow
-from kingbus.retention.connectors import AttachedConnector
-from kingbus.retention.departures import ReplicaDisconnect
-from kingbus.retention.gate import PullFacts, ReceiverGate
-from kingbus.retention.protocols import PurgeableChannel
-from kingbus.retention.purger import BinlogPurger
-from kingbus.retention.readers import Reader
-from kingbus.state.changes import VisibleEnd
-from kingbus.state.relay_state import RelayState
-from kingbus.state.retention import (
+from kingbus.base.pb.record_pb2 import FileRow
+from kingbus.relay.retention.connectors import AttachedConnector
+from kingbus.relay.retention.departures import ReplicaDisconnect
+from kingbus.relay.retention.gate import PullFacts, ReceiverGate
+from kingbus.relay.retention.protocols import PurgeableChannel
+from kingbus.relay.retention.purger import BinlogPurger
+from kingbus.relay.retention.readers import Reader
+from kingbus.relay.state.changes import VisibleEnd
+from kingbus.relay.state.relay_state import RelayState
+from kingbus.relay.state.retention import (
     NodeDiskUsage,
     OldestBinlogNeededByReplica,
     RetentionPolicy,

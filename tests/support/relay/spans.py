@@ -5,21 +5,21 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.binlog.gtid import GtidSet, format_gtid
-from kingbus.errors import KingbusError
-from kingbus.inputs.table_patterns import TablePatterns
-from kingbus.recovery.dependents import find_dependent_transactions
-from kingbus.recovery.filter_survey import predict_filter_effects
-from kingbus.recovery.plan_start import gtids_before_position
-from kingbus.relay.file_content import read_chunk
-from kingbus.relay.noting import EntryGroupSummaryBuilder
-from kingbus.relay.spans import runs
-from kingbus.search.ranges import read_file_ranges
-from kingbus.search.search import find_transactions_around_time
-from kingbus.search.stop_position import find_end_at_time, find_recovery_stop_position
-from kingbus.search.table_log import read_table_transactions
-from kingbus.search.xa_outcomes import resolve_xa_outcomes
-from kingbus.statements.statement import QualifiedTableName
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.table_patterns import TablePatterns
+from kingbus.mysql.binlog.gtid import GtidSet, format_gtid
+from kingbus.mysql.statements.statement import QualifiedTableName
+from kingbus.recover.plan.dependents import find_dependent_transactions
+from kingbus.recover.plan.filter_survey import predict_filter_effects
+from kingbus.recover.plan.plan_start import gtids_before_position
+from kingbus.recover.search.ranges import read_file_ranges
+from kingbus.recover.search.search import find_transactions_around_time
+from kingbus.recover.search.stop_position import find_end_at_time, find_recovery_stop_position
+from kingbus.recover.search.table_log import read_table_transactions
+from kingbus.recover.search.xa_outcomes import resolve_xa_outcomes
+from kingbus.relay.log.file_content import read_chunk
+from kingbus.relay.log.noting import EntryGroupSummaryBuilder
+from kingbus.relay.log.spans import runs
 from tests.support.recovery.searches import found
 from tests.support.relay_logs import BinlogFile, packets_of
 from tests.support.relay_node import RelayNode, Replica

@@ -8,15 +8,15 @@ from dataclasses import dataclass, field, replace
 import trio
 import trio.testing
 
-from kingbus.accounts.users import RelayUserAccount, build_user_record, user_from_stored_record
-from kingbus.inputs.addresses import Address
-from kingbus.mysql import auth
-from kingbus.mysql.commands import BinlogDumpGtidCommand, encode_binlog_dump_gtid_command
-from kingbus.mysql.constants import DumpFlag
-from kingbus.mysql.packet import frame_payload_as_packets
-from kingbus.replicas.dump.request import DumpProgress, DumpRequest
-from kingbus.replicas.server.binlog_server import BinlogServer
-from kingbus.replicas.wire.streams import ReplicaStreamWriter
+from kingbus.base.inputs.addresses import Address
+from kingbus.mysql.protocol import auth
+from kingbus.mysql.protocol.commands import BinlogDumpGtidCommand, encode_binlog_dump_gtid_command
+from kingbus.mysql.protocol.constants import DumpFlag
+from kingbus.mysql.protocol.packet import frame_payload_as_packets
+from kingbus.relay.accounts.users import RelayUserAccount, build_user_record, user_from_stored_record
+from kingbus.relay.replicas.dump.request import DumpProgress, DumpRequest
+from kingbus.relay.replicas.server.binlog_server import BinlogServer
+from kingbus.relay.replicas.wire.streams import ReplicaStreamWriter
 from tests.support.replicas.raw_client import RawClient
 from tests.support.replicas.served_properties import UUID, MemorySource
 

@@ -3,7 +3,7 @@
 import trio
 import trio.testing
 
-from kingbus.errors import KingbusError
+from kingbus.base.errors import KingbusError
 from tests.support.relay_node import RelayNode
 
 # -- catching up ------------------------------------------------------------------------------

@@ -2,7 +2,7 @@
 
 from hypothesis import strategies as st
 
-from kingbus.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.gtid import GtidSet
 from tests.support.relay_feed import Feed
 from tests.support.relay_logs import UUID_A, UUID_B
 from tests.support.relay_node import Replica

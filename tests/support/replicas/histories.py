@@ -8,10 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from uuid import UUID
 
-from kingbus.binlog.event_starts import Finding, SourceSight
-from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.header import EventHeader
-from kingbus.pb.command_pb2 import (
+from kingbus.base.pb.command_pb2 import (
     AcceptGap,
     Command,
     Purge,
@@ -22,9 +19,12 @@ from kingbus.pb.command_pb2 import (
     SourceSettings,
     SourceSkip,
 )
-from kingbus.source.choice.mode_change import Mark, plan_change
-from kingbus.state.by_position import settings_for_next_connection
-from kingbus.state.places import build_place
+from kingbus.mysql.binlog.event_starts import Finding, SourceSight
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.header import EventHeader
+from kingbus.relay.source.choice.mode_change import Mark, plan_change
+from kingbus.relay.state.by_position import settings_for_next_connection
+from kingbus.relay.state.places import build_place
 from tests.support.relay_logs import GTID, QUERY, ROWS, XID, BinlogFile, Cutter, packets_of
 from tests.support.relay_node import RelayNode
 

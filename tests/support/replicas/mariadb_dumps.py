@@ -2,12 +2,12 @@
 
 from typing import Any
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.binlog.ingest import BinlogStreamParser
-from kingbus.binlog.mariadb_gtid import MariadbGtidPosition
-from kingbus.pb.command_pb2 import Command, ReceiverSession
-from kingbus.replicas.dump.request import DumpRequest
-from kingbus.state.command import encode_command
+from kingbus.base.pb.command_pb2 import Command, ReceiverSession
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.ingest import BinlogStreamParser
+from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition
+from kingbus.relay.replicas.dump.request import DumpRequest
+from kingbus.relay.state.command import encode_command
 from tests.support.events import packets_of
 from tests.support.mariadb_events import MariaDBFile
 from tests.support.relay_node import RelayNode

@@ -2,8 +2,8 @@
 
 from uuid import UUID
 
-from kingbus.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig, SourceRange
-from kingbus.state.places import build_place
+from kingbus.base.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig, SourceRange
+from kingbus.relay.state.places import build_place
 from tests.support.relay_logs import UUID_A, UUID_B, BinlogFile, Cutter, gtids, packets_of, session_command
 from tests.support.relay_node import RelayNode
 

@@ -7,16 +7,16 @@ from typing import Self
 import trio
 import zstandard
 
-from kingbus.mysql.constants import Capability
-from kingbus.mysql.errors import MySQLError
-from kingbus.mysql.messages import (
+from kingbus.mysql.protocol.constants import Capability
+from kingbus.mysql.protocol.errors import MySQLError
+from kingbus.mysql.protocol.messages import (
     HandshakeResponse,
     InitialHandshakePacket,
     SslRequest,
     decode_err_packet,
     encode_auth_switch,
 )
-from kingbus.mysql.packet import Packet, PacketReader, frame_payload_as_packets
+from kingbus.mysql.protocol.packet import Packet, PacketReader, frame_payload_as_packets
 from tests.support.scrambles import native_scramble, sha2_scramble
 
 FLAGS = Capability.PROTOCOL_41 | Capability.SECURE_CONNECTION | Capability.PLUGIN_AUTH

@@ -4,17 +4,22 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kingbus.accounts.hosts import parse_account_host
-from kingbus.accounts.users import RelayUserAccount
-from kingbus.mysql import auth
-from kingbus.mysql.errors import MySQLError, io_thread_running_error, unknown_binlog_file_error, unknown_thread_error
-from kingbus.mysql.resultset import CellValue
-from kingbus.relay.log_end import BinlogStopPosition
-from kingbus.sql.admin_statements import UserStatement
-from kingbus.sql.administration import SourceSettingsChange, SqlWarningNote
-from kingbus.sql.replica_status import ReplicaStatusValues
-from kingbus.sql.session import BinlogEventPages, BinlogEventRow, ProcessRow, RegisteredReplica, Session
-from kingbus.sql.source_list import ReplicaFailoverNode
+from kingbus.mysql.protocol import auth
+from kingbus.mysql.protocol.errors import (
+    MySQLError,
+    io_thread_running_error,
+    unknown_binlog_file_error,
+    unknown_thread_error,
+)
+from kingbus.mysql.protocol.resultset import CellValue
+from kingbus.relay.accounts.hosts import parse_account_host
+from kingbus.relay.accounts.users import RelayUserAccount
+from kingbus.relay.log.log_end import BinlogStopPosition
+from kingbus.relay.sql.admin_statements import UserStatement
+from kingbus.relay.sql.administration import SourceSettingsChange, SqlWarningNote
+from kingbus.relay.sql.replica_status import ReplicaStatusValues
+from kingbus.relay.sql.session import BinlogEventPages, BinlogEventRow, ProcessRow, RegisteredReplica, Session
+from kingbus.relay.sql.source_list import ReplicaFailoverNode
 
 UUID = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
 

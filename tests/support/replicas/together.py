@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import trio
 
-from kingbus.replicas.dump.request import DumpRequest
+from kingbus.relay.replicas.dump.request import DumpRequest
 from tests.support.relay_node import Replica
 
 

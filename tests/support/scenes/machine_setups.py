@@ -15,8 +15,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Self
 
-from kingbus.procedures.setup.folder.bundle import GUARD_UNIT, NODE_UNIT
-from kingbus.procedures.setup.install.services import NODE_DATA
+from kingbus.setup.folder.bundle import GUARD_UNIT, NODE_UNIT
+from kingbus.setup.install.services import NODE_DATA
 from tests.support import networks, processes
 from tests.support.control_groups import DATABASE, ControlGroups, MachineGroups
 from tests.support.installations import MARIADB, Installation

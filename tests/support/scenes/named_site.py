@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pymysql
 
-from kingbus.procedures.setup.folder.bundle import NODE_CONFIG
+from kingbus.setup.folder.bundle import NODE_CONFIG
 from tests.support import installations, manual, processes, readme, skips, workload
 from tests.support.installations import MARIADB, Installation
 from tests.support.mariadb import MariaDBServer

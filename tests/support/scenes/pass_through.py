@@ -9,7 +9,7 @@ from typing import Any
 import pymysql
 import pytest
 
-from kingbus.mysql.constants import Command
+from kingbus.mysql.protocol.constants import Command
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode
 from tests.support.installations import MARIADB, Installation
 from tests.support.servers import MySQLServer

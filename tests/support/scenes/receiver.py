@@ -6,11 +6,11 @@ from collections.abc import AsyncIterator
 
 import trio
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.replicas.server.served_properties import ClusterServerIdentity
-from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, ClusterKeyring
-from kingbus.source.receiver import BinlogReceiver
+from kingbus.base.pb.command_pb2 import SourceConfig
+from kingbus.base.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, ClusterKeyring
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.relay.replicas.server.served_properties import ClusterServerIdentity
+from kingbus.relay.source.receiver import BinlogReceiver
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer
 from tests.support.solo_node import SoloNode
 from tests.support.workload import MIB

@@ -17,7 +17,7 @@ from typing import Any
 
 import pymysql
 
-from kingbus.procedures.setup.folder.site import Site
+from kingbus.setup.folder.site import Site
 from tests.support import installations, manual, processes
 from tests.support.installations import Installation
 from tests.support.proxy import Proxy

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TextIO
 
-from kingbus.procedures.setup.folder.bundle import NODE_CONFIG, RELAY_ONLY
+from kingbus.setup.folder.bundle import NODE_CONFIG, RELAY_ONLY
 from tests.support import processes, workload
 from tests.support.installations import MARIADB, Installation
 from tests.support.promotions import APPLICATION, Application

@@ -5,16 +5,16 @@ from dataclasses import dataclass
 
 import zstandard
 
-from kingbus.binlog import artificial
-from kingbus.binlog.event_types import EventType
-from kingbus.binlog.ingest import BinlogStreamParser
-from kingbus.inputs.places import Place
-from kingbus.mysql.providers import Provider
-from kingbus.source.choice.dumps import build_resume_point, split_batch
-from kingbus.source.choice.place.matching import LogMatcher
-from kingbus.source.choice.place.verdict import PlaceRequest, ServerFacts, decide_place
-from kingbus.source.choice.place.window import Window
-from kingbus.source.choice.transactions import TransactionSplitter
+from kingbus.base.inputs.places import Place
+from kingbus.mysql.binlog import artificial
+from kingbus.mysql.binlog.event_types import EventType
+from kingbus.mysql.binlog.ingest import BinlogStreamParser
+from kingbus.mysql.protocol.providers import Provider
+from kingbus.relay.source.choice.dumps import build_resume_point, split_batch
+from kingbus.relay.source.choice.place.matching import LogMatcher
+from kingbus.relay.source.choice.place.verdict import PlaceRequest, ServerFacts, decide_place
+from kingbus.relay.source.choice.place.window import Window
+from kingbus.relay.source.choice.transactions import TransactionSplitter
 from tests.support.events import BinlogFile, Stored, length_encoded, packets_of, query
 
 BLUE, GREEN = 1, 2

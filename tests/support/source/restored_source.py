@@ -2,9 +2,9 @@
 
 from uuid import UUID
 
-from kingbus.binlog.event_types import EventType
-from kingbus.binlog.gtid import GtidSet
-from kingbus.replicas.dump.request import DumpRequest
+from kingbus.mysql.binlog.event_types import EventType
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.relay.replicas.dump.request import DumpRequest
 from tests.support.events import OLD, BinlogFile
 from tests.support.source.scripted_source import DDL, SOURCE_UUID, ScriptedSource, source_of
 

@@ -2,7 +2,7 @@
 
 from uuid import UUID
 
-from kingbus.source.choice.content import ComparableTransactionPrefix
+from kingbus.relay.source.choice.content import ComparableTransactionPrefix
 from tests.support.events import MODERN, BinlogFile, query
 from tests.support.source.server_info import UUID as SOURCE
 

@@ -8,21 +8,21 @@ from dataclasses import dataclass, field
 import trio
 import trio.testing
 
-from kingbus.accounts.users import build_user_record, user_from_stored_record
 from kingbus.admin.api import schema
-from kingbus.admin.failover.source_switch import SourceFailover
-from kingbus.inputs.addresses import Address
-from kingbus.mysql import auth
-from kingbus.mysql.packet import frame_payload_as_packets
-from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.relay.proposals import propose_and_wait_until_applied
-from kingbus.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
-from kingbus.replicas.server.binlog_server import BinlogServer
-from kingbus.replicas.server.served_properties import ClusterServerIdentity
-from kingbus.replicas.wire.streams import ReplicaStreamWriter
-from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, ClusterKeyring
-from kingbus.source.monitor.monitor import PollIntervals
-from kingbus.source.receiver import BinlogReceiver, ReceiverTimings
+from kingbus.admin.channels.source_switch import SourceFailover
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.pb.command_pb2 import SourceConfig
+from kingbus.base.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, ClusterKeyring
+from kingbus.mysql.protocol import auth
+from kingbus.mysql.protocol.packet import frame_payload_as_packets
+from kingbus.relay.accounts.users import build_user_record, user_from_stored_record
+from kingbus.relay.log.proposals import propose_and_wait_until_applied
+from kingbus.relay.replicas.dump.request import DumpProgress, DumpRefusedError, DumpRequest
+from kingbus.relay.replicas.server.binlog_server import BinlogServer
+from kingbus.relay.replicas.server.served_properties import ClusterServerIdentity
+from kingbus.relay.replicas.wire.streams import ReplicaStreamWriter
+from kingbus.relay.source.monitor.monitor import PollIntervals
+from kingbus.relay.source.receiver import BinlogReceiver, ReceiverTimings
 from tests.support.events import BinlogFile, query
 from tests.support.replicas.served_properties import MemorySource
 from tests.support.solo_node import SoloNode

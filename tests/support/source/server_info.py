@@ -1,7 +1,7 @@
 """What MySQL and MariaDB servers report of themselves."""
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.servers.server_info import SourceInfo
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.servers.server_info import SourceInfo
 
 UUID = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
 OTHER = "51e89af9-e4f4-11f1-8609-02fc00000001"

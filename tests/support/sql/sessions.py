@@ -2,10 +2,10 @@
 
 import pytest
 
-from kingbus.mysql.errors import MySQLError
-from kingbus.sql.binlog_events import collect_event_rows, open_binlog_events
-from kingbus.sql.queries import execute_sql_statement
-from kingbus.sql.session import ProcessRow, Session
+from kingbus.mysql.protocol.errors import MySQLError
+from kingbus.relay.sql.binlog_events import collect_event_rows, open_binlog_events
+from kingbus.relay.sql.queries import execute_sql_statement
+from kingbus.relay.sql.session import ProcessRow, Session
 from tests.support.replicas.served_properties import MemoryConnections, MemorySource
 
 NOW = 1795187460.25

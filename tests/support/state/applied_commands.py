@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
-from kingbus.pb.command_pb2 import AcceptGap, Command, EventBatch
-from kingbus.pb.record_pb2 import BatchRow, FileRow
-from kingbus.state.changes import CommandResult
-from kingbus.state.relay_state import RelayState
+from kingbus.base.pb.command_pb2 import AcceptGap, Command, EventBatch
+from kingbus.base.pb.record_pb2 import BatchRow, FileRow
+from kingbus.relay.state.changes import CommandResult
+from kingbus.relay.state.relay_state import RelayState
 from tests.support.relay_logs import (
     UUID_A,
     BinlogFile,

@@ -3,9 +3,9 @@
 from dataclasses import replace
 from pathlib import Path
 
-from kingbus.crc import crc32
+from kingbus.base.crc import crc32
+from kingbus.cluster.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.raft.types import Entry, EntryType, HardState
-from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 from tests.support.storage.simulated_disk import SimulatedDisk
 
 

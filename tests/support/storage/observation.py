@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass, field, replace
 
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.cluster.storage.at_rest import PLAIN_LOG_ENCODING, LogEncodingSettings, LogEncryptionKey
 from kingbus.raft.types import ConfState, HardState
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.storage.at_rest import PLAIN_LOG_ENCODING, LogEncodingSettings, LogEncryptionKey
 
 NO_LIMIT = 1 << 62
 KEY = LogEncryptionKey.of(ClusterKeyring.from_key_bytes(bytes(range(32))))

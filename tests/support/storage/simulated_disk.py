@@ -11,7 +11,7 @@ from collections import Counter
 from pathlib import Path
 from random import Random
 
-from kingbus.storage.errors import DirectoryInUseError
+from kingbus.cluster.storage.errors import DirectoryInUseError
 
 SECTOR = 512
 
@@ -69,7 +69,7 @@ class Inode:
 
 
 class SimulatedDisk:
-    """Implements kingbus.storage.files.FileSystem for one directory."""
+    """Implements kingbus.cluster.storage.files.FileSystem for one directory."""
 
     buffers_max = 7
 

@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 
 from kingbus.archive.errors import ArchiveStorageError
+from kingbus.archive.node.wiring import create_archive_store
 from kingbus.archive.store import Store
-from kingbus.config import Config
-from kingbus.config.credentials import read_credentials
-from kingbus.daemon.startup.archive import create_archive_store
+from kingbus.daemon.config import Config
+from kingbus.daemon.config.credentials import read_credentials
 from kingbus.daemon.startup.options import NodeOptions
 from tests.support.certificates import certificate
 from tests.support.s3_server import ACCESS_KEY, BUCKET, SECRET_KEY, S3Server

@@ -4,8 +4,8 @@ from uuid import UUID
 
 import pytest
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.gtid_texts import join_arguments, shorten_gtid_sets, split_into_arguments
+from kingbus.base.gtid_texts import join_arguments, shorten_gtid_sets, split_into_arguments
+from kingbus.mysql.binlog.gtid import GtidSet
 
 A = UUID(int=10)
 MANY_UUIDS = ",".join(f"{UUID(int=each)}:1-100000" for each in range(1, 3001))

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus import log
+from kingbus.base import log
 
 
 @pytest.fixture

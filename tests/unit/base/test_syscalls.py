@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 import kingbus
-from kingbus.syscalls import create_memory_file, read_from_page_cache
+from kingbus.base.syscalls import create_memory_file, read_from_page_cache
 
 
 def outcome(descriptor: int, offset: int) -> bytes | int | None:

@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.errors import KingbusError
-from kingbus.texts import escape_and_truncate
+from kingbus.base.errors import KingbusError
+from kingbus.base.texts import escape_and_truncate
 
 
 @given(st.text(max_size=40), st.integers(4, 30))

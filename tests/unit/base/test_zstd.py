@@ -9,9 +9,9 @@ import pytest
 import zstandard
 
 import kingbus
-from kingbus import zstd
-from kingbus.pb.record_pb2 import FileRow
-from kingbus.state.packed_sets import PACKED_FROM_BYTES, CompressedGtidSets
+from kingbus.base import zstd
+from kingbus.base.pb.record_pb2 import FileRow
+from kingbus.relay.state.packed_sets import PACKED_FROM_BYTES, CompressedGtidSets
 
 THREADS = 4
 CONTEXTS = {"ZstdCompressor", "ZstdDecompressor"}
@@ -75,4 +75,4 @@ def test_zstd_contexts_are_never_stored_where_threads_could_share_them() -> None
     assert kept_contexts("_CONTEXT = zstandard.ZstdDecompressor()") == [1]
     sources = {path: path.read_text() for path in Path(kingbus.__file__).parent.rglob("*.py")}
     kept = [f"{path}:{line}" for path, source in sources.items() if "Zstd" in source for line in kept_contexts(source)]
-    assert not kept, "use kingbus.zstd"
+    assert not kept, "use kingbus.base.zstd"

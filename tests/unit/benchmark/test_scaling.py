@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.net.open_files import REPLICA_CONNECTIONS_MAX
-from kingbus.node.status import NodeSettings
+from kingbus.base.net.open_files import REPLICA_CONNECTIONS_MAX
+from kingbus.cluster.node.status import NodeSettings
 from scripts.benchmark import scaling
 from scripts.benchmark.live import CHECKS, FITTED
 from scripts.benchmark.live_readers import arrivals

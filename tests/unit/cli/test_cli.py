@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from kingbus.base.pb.command_pb2 import LogEnd, MemberAttributes, User
 from kingbus.cli.main import run_cli_command
 from kingbus.cli.run import build_standalone_node_options
-from kingbus.pb.command_pb2 import LogEnd, MemberAttributes, User
-from kingbus.storage.at_rest import LogEncodingStatus
+from kingbus.cluster.storage.at_rest import LogEncodingStatus
 from tests.support.admin.fakes import FakeArchive
 from tests.support.admin.running_api import RunningApi
 from tests.support.lost_majority import Machine

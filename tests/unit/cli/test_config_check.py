@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from kingbus import config
 from kingbus.cli.config.checks import find_machine_specific_warnings
+from kingbus.daemon import config
 
 
 def found(directory: Path, *, joins: bool = False, **more: str) -> list[str]:

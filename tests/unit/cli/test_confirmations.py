@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from kingbus.binlog.gtid import GtidSet
 from kingbus.cli.main import command_tree, run_cli_command
+from kingbus.mysql.binlog.gtid import GtidSet
 from tests.support.admin.running_api import RunningApi
 
 SET = "aaaaaaaa-0000-0000-0000-000000000001:1-5"

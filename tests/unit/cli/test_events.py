@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.pb.command_pb2 import JournalLine
+from kingbus.base.pb.command_pb2 import JournalLine
 from tests.support import processes
 from tests.support.admin.running_api import RunningApi
 from tests.support.waiting import wait_for

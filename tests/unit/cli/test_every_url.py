@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from kingbus.base.security.authority import ClusterCertificateAuthority
 from kingbus.cli.main import command_tree, run_cli_command
-from kingbus.security.authority import ClusterCertificateAuthority
 from tests.support.admin.running_api import RunningApi
 from tests.support.issued import OTHER_AUTHORITY, authority_file
 

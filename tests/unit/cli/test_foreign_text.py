@@ -10,10 +10,10 @@ import pytest
 
 import kingbus
 from kingbus.admin.api.client import AdminClient
+from kingbus.admin.health.checks.replicas import _advice_to_forget_replica
+from kingbus.base.texts import escape_to_one_line, quote_shell_word, quote_shell_words, quote_sql_string
 from kingbus.cli.common.output import print_stdout, show_json, show_table
 from kingbus.cli.main import run_cli_command
-from kingbus.health.checks.replicas import _advice_to_forget_replica
-from kingbus.texts import escape_to_one_line, quote_shell_word, quote_shell_words, quote_sql_string
 
 FOREIGN = "[bold]x\nforged\r\x1b[2J\x85\u2028\u202e\u2066\ud800"
 NAMES = ["a b", "x; echo y", "it's", "$HOME", "`id`", "-h", "*", "", "ü", "a\nb\n", "%s\\\x1b"]

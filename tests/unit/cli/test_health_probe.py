@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from kingbus.base.inputs.addresses import Address
 from kingbus.cli.health_probe import find_metrics_address, why_unhealthy
-from kingbus.inputs.addresses import Address
 
 DEFAULT = Address(host="127.0.0.1", port=2728)
 

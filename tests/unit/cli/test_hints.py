@@ -14,8 +14,8 @@ NOT_TYPED = frozenset({"kingbus cluster key", "kingbus cluster CA", "kingbus sou
 `Account.command`, whose calls are checked instead.
 """
 OF_OTHER_PROGRAMS = {
-    PACKAGE / "procedures/recovery/copy_back.py",
-    PACKAGE / "procedures/setup/install/machine.py",
+    PACKAGE / "recover/run/copy_back.py",
+    PACKAGE / "setup/install/machine.py",
     PACKAGE / "cli/chart_hook/__main__.py",
     PACKAGE / "cli/chart_hook/release.py",
 }

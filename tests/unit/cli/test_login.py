@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 
 from kingbus.admin.api.client_tls import ClientTls
+from kingbus.base.security.authority import ClusterCertificateAuthority, TrustedAuthorities
+from kingbus.base.security.authority_note import write_ca_generation_file
+from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.cli.common import logins
 from kingbus.cli.common.logins import StoredClusterLogin
 from kingbus.cli.common.trust import build_admin_tls_settings
 from kingbus.cli.login import _add_cluster_ca_to_trusted, _parse_ec_certificates
 from kingbus.cli.main import run_cli_command
-from kingbus.security.authority import ClusterCertificateAuthority, TrustedAuthorities
-from kingbus.security.authority_note import write_ca_generation_file
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.storage.layout import CERTIFICATE_AUTHORITY_FILE, CLUSTER_KEY_FILE
+from kingbus.cluster.storage.layout import CERTIFICATE_AUTHORITY_FILE, CLUSTER_KEY_FILE
 from tests.support.admin.running_api import RunningApi
 from tests.support.issued import AUTHORITY, EXPIRED, OTHER_AUTHORITY, authority_file, issue
 

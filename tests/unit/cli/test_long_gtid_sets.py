@@ -7,11 +7,11 @@ from uuid import UUID
 
 import pytest
 
+from kingbus.admin.health.checks.examination import find_problems
+from kingbus.admin.health.verdict import derive_cluster_verdict
 from kingbus.admin.http.page.live import build_status_page_data
 from kingbus.admin.status.examiner import HealthCheckResult
 from kingbus.cli.status import _print_status_report
-from kingbus.health.checks.examination import find_problems
-from kingbus.health.verdict import derive_cluster_verdict
 from tests.support.health.reports import Facts, archive, source
 
 MANY = ",".join(f"{UUID(int=each)}:1-100000" for each in range(1, 3001))

@@ -14,13 +14,13 @@ from tests.support.installations import REPOSITORY
 
 pytestmark = pytest.mark.process
 
-PACKAGE = {"kingbus/__init__.py", "kingbus/version.py", "kingbus/pb/raft.proto"}
+PACKAGE = {"kingbus/__init__.py", "kingbus/version.py", "kingbus/base/pb/raft.proto"}
 TRACKED = PACKAGE | {"pyproject.toml", "setup.py", "README.md", "LICENSE", "conf/kingbus.yaml"}
 UNTRACKED = {
     "conf/stale.yaml",
     "kingbus/stale.py",
     "kingbus/stale/__init__.py",
-    "kingbus/pb/stale.proto",
+    "kingbus/base/pb/stale.proto",
     "kingbus.egg-info/stale.txt",
     "tests/test_stale.py",
 }

@@ -14,11 +14,11 @@ import yaml
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from kingbus import config
-from kingbus.config.exposure import find_exposure_problems
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.layout import GUARD_DIRECTORY, TEMPORARY_DIRECTORY
+from kingbus.daemon import config
+from kingbus.daemon.config.exposure import find_exposure_problems
 from kingbus.daemon.startup.replacement import rejoin_instructions
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.layout import GUARD_DIRECTORY, TEMPORARY_DIRECTORY
 from kingbus.version import RELEASE, version_from_file_digest
 from tests.support import skips
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kingbus import metrics
-from kingbus.daemon.site_gauge import STATUS_SUMMARY_TOPICS
+from kingbus.base import metrics
+from kingbus.failover.node.site_gauge import STATUS_SUMMARY_TOPICS
 from tests.support import installations
 
 CONF = Path(__file__).resolve().parents[3] / "conf"

@@ -8,8 +8,8 @@ import pytest
 import typer
 import yaml
 
-from kingbus.cli.source.guard import guard
-from kingbus.storage.layout import GUARD_DIRECTORY
+from kingbus.cluster.storage.layout import GUARD_DIRECTORY
+from kingbus.failover.commands.guard import guard
 from kingbus.version import RELEASE
 
 ROOT = Path(__file__).resolve().parents[3]

@@ -15,10 +15,10 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
-from kingbus.admin.channels.primary_reads import Verdict
-from kingbus.admin.channels.primary_watch import Answer, choose_answer
-from kingbus.admin.http.proxy_questions import build_answer_headers, read_follower
-from kingbus.admin.proxies.routes import Location
+from kingbus.failover.node.proxies.primary_reads import Verdict
+from kingbus.failover.node.proxies.primary_watch import Answer, choose_answer
+from kingbus.failover.node.proxies.questions import build_answer_headers, read_follower
+from kingbus.failover.node.proxies.routes import Location
 from tests.support import installations, processes
 from tests.support.waiting import wait_for
 

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 import trio
 
+from kingbus.cluster.storage.layout import NODE_REMOVED_MARKER_FILE
 from kingbus.daemon import supervisor
-from kingbus.procedures.setup.install.machine import READY_STATUS
-from kingbus.storage.layout import NODE_REMOVED_MARKER_FILE
+from kingbus.setup.install.machine import READY_STATUS
 from tests.support import skips
 from tests.support.cluster import KingbusNode
 from tests.support.waiting import wait_for

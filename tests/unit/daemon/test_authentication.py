@@ -8,15 +8,15 @@ import httpx
 import pytest
 import trio
 
-from kingbus.accounts.token_verifiers import make_token_verifier
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.http.access import AccessSettings, AsgiApp
 from kingbus.admin.http.app import create_app
+from kingbus.base.pb.command_pb2 import Authentication, Command, MemberAttributes, TokenVerifier
 from kingbus.daemon.authentication import ClusterAuthRequirementTracker
-from kingbus.pb.command_pb2 import Authentication, Command, MemberAttributes, TokenVerifier
-from kingbus.state.authentication import build_auth_announcement, derive_cluster_authentication
-from kingbus.state.command import encode_command
-from kingbus.state.relay_state import RelayState
+from kingbus.relay.accounts.token_verifiers import make_token_verifier
+from kingbus.relay.state.authentication import build_auth_announcement, derive_cluster_authentication
+from kingbus.relay.state.command import encode_command
+from kingbus.relay.state.relay_state import RelayState
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.admin.fakes import Pair
 

@@ -7,9 +7,9 @@ import pytest
 import trio
 import trio.testing
 
-from kingbus import metrics
+from kingbus.base import metrics
+from kingbus.cluster.storage.state_store import StateStore
 from kingbus.daemon.channels import CHANNEL_RESTART_DELAY_SECONDS, ChannelManager
-from kingbus.storage.state_store import StateStore
 from tests.support.channel_node import add_channel
 from tests.support.relay.channels import Inert, transferred
 from tests.support.relay_logs import binlog

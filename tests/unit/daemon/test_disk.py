@@ -4,9 +4,9 @@ from dataclasses import dataclass, field
 
 import pytest
 
+from kingbus.base.threads import BlockingCallRunner
 from kingbus.daemon.disk import NodeDiskUsageTracker
-from kingbus.state.retention import compute_rocksdb_disk_budget
-from kingbus.threads import BlockingCallRunner
+from kingbus.relay.state.retention import compute_rocksdb_disk_budget
 
 RESERVE = 80 << 20
 SHARE = compute_rocksdb_disk_budget(RESERVE)

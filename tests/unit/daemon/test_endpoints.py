@@ -6,13 +6,14 @@ import httpx
 import pytest
 import trio
 
-from kingbus import config, metrics
+from kingbus.base import metrics
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.net.sockets import bound_address, open_listening_socket
+from kingbus.daemon import config
 from kingbus.daemon.endpoints import HttpEndpoints
 from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
 from kingbus.daemon.startup.options import options_of
 from kingbus.daemon.startup.sockets import BoundNodeSockets
-from kingbus.inputs.addresses import Address
-from kingbus.net.sockets import bound_address, open_listening_socket
 from tests.support.admin.fakes import Pair
 
 LOOPBACK = Address(host="127.0.0.1", port=0)

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import trio
 
-from kingbus import metrics
+from kingbus.base import metrics
+from kingbus.cluster.storage.ballast import DiskBallastFile
+from kingbus.cluster.storage.errors import DiskFullError
 from kingbus.daemon.full_disk import DiskSpaceMonitor
-from kingbus.storage.ballast import DiskBallastFile
-from kingbus.storage.errors import DiskFullError
 from tests.support.storage.simulated_disk import SimulatedDisk
 
 SIZE = 1000

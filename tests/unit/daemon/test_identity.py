@@ -6,11 +6,11 @@ from typing import Any
 import pytest
 import trio
 
+from kingbus.base.pb.command_pb2 import ClusterKey, Command, DrawnIdentity
+from kingbus.cluster.storage.directory import DataDirectory, NodeIdentity
 from kingbus.daemon import identity
 from kingbus.daemon.identity import UNNUMBERED_LOG_ID, LogId, ServerIdentityGenerator
-from kingbus.pb.command_pb2 import ClusterKey, Command, DrawnIdentity
-from kingbus.state.relay_state import RelayState
-from kingbus.storage.directory import DataDirectory, NodeIdentity
+from kingbus.relay.state.relay_state import RelayState
 from tests.support.memory_node import run_in_thread
 from tests.support.relay_logs import binlog
 from tests.support.relay_node import RelayNode

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from kingbus import metrics
+from kingbus.base import metrics
 from kingbus.daemon.loop_latency import EventLoopLatencyRecorder
 
 

@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import trio
 
-from kingbus import metrics
 from kingbus.admin.status.backlogs import BacklogMeter
+from kingbus.base import metrics
 from kingbus.daemon.problem_gauge import HEALTH_RESULT_STALE_SECONDS, HealthMetricsExporter
 
 

@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 import trio
 
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.cluster.storage.errors import StorageError
+from kingbus.cluster.storage.layout import REPLICA_POSITIONS_FILE
 from kingbus.daemon.replica_memory import LOADED_LAST_SEEN_AGE_SECONDS_MIN, KnownReplicasFile
-from kingbus.state.retention import OldestBinlogNeededByReplica
-from kingbus.storage.errors import StorageError
-from kingbus.storage.layout import REPLICA_POSITIONS_FILE
-from kingbus.threads import BlockingCallRunner
+from kingbus.relay.state.retention import OldestBinlogNeededByReplica
 
 DAY, YEAR = 86400, 365 * 86400
 AWAY = OldestBinlogNeededByReplica(

@@ -3,11 +3,11 @@
 import pytest
 import trio
 
+from kingbus.base.pb.command_pb2 import Command
+from kingbus.cluster.storage.errors import FatalStorageError
 from kingbus.daemon.configured.reconcile import run_reconcile_loop
 from kingbus.daemon.side_tasks import TASK_FAILURE_CLEAR_SECONDS, BackgroundTaskSupervisor
-from kingbus.pb.command_pb2 import Command
-from kingbus.state.command import encode_command
-from kingbus.storage.errors import FatalStorageError
+from kingbus.relay.state.command import encode_command
 
 
 async def test_failed_background_task_restarts_with_backoff_and_is_reported_until_it_works(autojump_clock):

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from kingbus.errors import ConfigError
+from kingbus.base.errors import ConfigError
 from kingbus.raft.config import RaftConfig, ReadOnlyOption
 from kingbus.raft.errors import (
     ConfChangeError,

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from kingbus.membership.cluster import Cluster
+from kingbus.base.membership.cluster import Cluster
 from kingbus.raft.types import Message, MessageType
 from kingbus.transport import SilentEvents, Transport
 from kingbus.transport.clones import REFUSAL_VALID_SECONDS

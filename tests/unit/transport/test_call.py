@@ -4,7 +4,7 @@ import pytest
 import trio
 import trio.testing
 
-from kingbus.pb import peer_pb2
+from kingbus.base.pb import peer_pb2
 from kingbus.transport.call import greet, stranger_hello
 from kingbus.transport.codec import FrameType, encode_frame
 from kingbus.transport.connection import Connection, dial

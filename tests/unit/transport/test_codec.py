@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kingbus.pb import peer_pb2, raft_pb2
+from kingbus.base.pb import peer_pb2, raft_pb2
 from kingbus.raft.types import ConfState, Entry, EntryType, Message, MessageType, Snapshot
 from kingbus.transport.codec import (
     APPEND_LIMITS,

@@ -8,9 +8,9 @@ from datetime import UTC, datetime
 import pytest
 import trio
 
+from kingbus.base.security.authority import MEMBER_ORGANIZATIONAL_UNIT, MemberCertificateIdentity, TrustedAuthorities
+from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.daemon.tls.peer_tls import _load_certificate
-from kingbus.security.authority import MEMBER_ORGANIZATIONAL_UNIT, MemberCertificateIdentity, TrustedAuthorities
-from kingbus.security.secrets import ClusterKeyring
 from kingbus.transport.connection import Connection
 from kingbus.transport.tls import CLUSTER_NAME, TlsStream, client_context, server_context
 

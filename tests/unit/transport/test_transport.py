@@ -17,10 +17,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from kingbus import metrics
-from kingbus.membership.cluster import ChangeKind, Cluster, MemberChange
-from kingbus.membership.member import Member
-from kingbus.pb import peer_pb2
+from kingbus.base import metrics
+from kingbus.base.membership.cluster import ChangeKind, Cluster, MemberChange
+from kingbus.base.membership.member import Member
+from kingbus.base.pb import peer_pb2
 from kingbus.raft.types import ConfState, Entry, Message, MessageType, Snapshot
 from kingbus.transport.call import call_url, greet, stranger_hello
 from kingbus.transport.codec import HELLO_LIMITS, PROTOCOL, FrameBuffer, FrameType, encode_frame, encode_message

@@ -8,9 +8,9 @@ protects, and automatic failover that is not ready.
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, TypedDict
 
-from kingbus.health.checks.finding import LISTED_NAMES_MAX
-from kingbus.health.site import ChannelServersSummary
-from kingbus.health.verdict import OK, ClusterHealthVerdict
+from kingbus.admin.health.checks.finding import LISTED_NAMES_MAX
+from kingbus.admin.health.site import ChannelServersSummary
+from kingbus.admin.health.verdict import OK, ClusterHealthVerdict
 
 HEADLINE_FAILED_OVER: Final = "FAILED OVER"
 HEADLINE_AT_RISK: Final = "AT RISK"

@@ -7,21 +7,21 @@ from typing import Any, Final, get_args
 
 import trio
 
+from kingbus.admin.health.checks.finding import Finding, condense_findings_for_display
+from kingbus.admin.health.next_step import choose_next_step
+from kingbus.admin.health.report import SourceStatus
+from kingbus.admin.health.site import summarize_channels
+from kingbus.admin.health.status_rows import receiver_status_by_channel
+from kingbus.admin.health.subjects import Subject, SubjectKind
 from kingbus.admin.http.page import events, reach
 from kingbus.admin.http.page.headline import build_headline
 from kingbus.admin.http.page.replica_rows import add_instance_addresses, build_replica_rows
 from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.admin.status.examiner import HealthCheckResult
 from kingbus.admin.status.history import SAMPLE_INTERVAL_SECONDS, ThroughputAndLagSample
-from kingbus.gtid_texts import shorten_gtid_sets
-from kingbus.health.checks.finding import Finding, condense_findings_for_display
-from kingbus.health.next_step import choose_next_step
-from kingbus.health.report import SourceStatus
-from kingbus.health.site import summarize_channels
-from kingbus.health.status_rows import receiver_status_by_channel
-from kingbus.health.subjects import Subject, SubjectKind
-from kingbus.problems import Severity
-from kingbus.texts import quote_shell_word
+from kingbus.base.gtid_texts import shorten_gtid_sets
+from kingbus.base.problems import Severity
+from kingbus.base.texts import quote_shell_word
 
 PAGE_REFRESH_SECONDS: Final = 1.0
 REPLICAS_PER_EXTRA_REFRESH_SECOND: Final = 400

@@ -3,7 +3,7 @@
 from typing import TypedDict
 
 from kingbus.admin.channels.channel import Channel
-from kingbus.pb.record_pb2 import FileRow
+from kingbus.base.pb.record_pb2 import FileRow
 
 
 class Reach(TypedDict):

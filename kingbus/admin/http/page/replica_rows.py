@@ -3,10 +3,10 @@
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NotRequired, TypedDict
 
-from kingbus.api_types import ArchiveData, ClusterReplicaData, ClusterStatusData, InstanceData, SeenReplicaData
-from kingbus.health import replica_states
-from kingbus.health.summary import ReplicaDisplayNames
-from kingbus.state.identity import derive_server_identity
+from kingbus.admin.health import replica_states
+from kingbus.admin.health.summary import ReplicaDisplayNames
+from kingbus.base.api_types import ArchiveData, ClusterReplicaData, ClusterStatusData, InstanceData, SeenReplicaData
+from kingbus.mysql.servers.identity import derive_server_identity
 
 
 class Row(TypedDict):

@@ -3,11 +3,11 @@
 from collections.abc import Mapping
 from typing import Final
 
-from kingbus.accounts.roles import ADMIN_TOKEN_CALLER, ANONYMOUS_CALLER, CALLER_WITHOUT_AUTH, READ_TOKEN_CALLER
 from kingbus.admin.api.replies import AuditData
 from kingbus.admin.common.audit import REQUEST_STARTED_AUDIT_TEXT
-from kingbus.health.summary import format_duration_rounded_down
-from kingbus.problems import SELF_REMOVAL_AUDIT_TEXT
+from kingbus.admin.health.summary import format_duration_rounded_down
+from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT
+from kingbus.relay.accounts.roles import ADMIN_TOKEN_CALLER, ANONYMOUS_CALLER, CALLER_WITHOUT_AUTH, READ_TOKEN_CALLER
 
 CHANGES: Final = {
     "join": "add/added a member",

@@ -9,8 +9,8 @@ import trio
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.admin.api.client_tls import ClientTls
-from kingbus.security.certificate_files import read_ca_bundle, read_certificate_and_key
-from kingbus.security.secrets import Secret
+from kingbus.base.security.certificate_files import read_ca_bundle, read_certificate_and_key
+from kingbus.base.security.secrets import Secret
 from tests.support.admin.https_server import get, serving
 from tests.support.issued import AUTHORITY, EXPIRED, NOT_YET_VALID, OTHER_AUTHORITY, authority_file, issue
 

@@ -3,8 +3,8 @@
 import json
 
 from kingbus.admin.api.member_requests import packed, unpacked
-from kingbus.binlog.gtid import GtidSet
-from kingbus.pb.command_pb2 import LogEnd, User
+from kingbus.base.pb.command_pb2 import LogEnd, User
+from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.transport.call import BODY_BYTES_MAX
 
 

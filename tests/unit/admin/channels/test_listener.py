@@ -4,13 +4,13 @@ from collections.abc import Callable
 
 import pytest
 
-from kingbus.accounts.users import ADMIN, REPLICATION, RelayUserAccount, build_user_record
 from kingbus.admin.api.errors import ConflictError, UnavailableError
 from kingbus.admin.channels.listener import RETAINED_LISTENER_ACCOUNTS_MAX, ReplicaPortController
-from kingbus.errors import KingbusError
-from kingbus.inputs.addresses import Address
-from kingbus.pb.command_pb2 import ServerConfig, User
-from kingbus.state.relay_state import RelayState
+from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.pb.command_pb2 import ServerConfig, User
+from kingbus.relay.accounts.users import ADMIN, REPLICATION, RelayUserAccount, build_user_record
+from kingbus.relay.state.relay_state import RelayState
 
 ME = 7
 HERE = "127.0.0.1:3390"

@@ -1,6 +1,6 @@
 """Who may start a listener with the name of a user of the cluster."""
 
-from kingbus.accounts.users import build_user_record
+from kingbus.relay.accounts.users import build_user_record
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 from tests.support.admin.headers import ADMIN

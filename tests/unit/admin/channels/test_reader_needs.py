@@ -6,12 +6,12 @@ import pytest
 
 from kingbus.admin.channels.reader_needs import KnownConnector, SourceLogging, judge_source, list_known_connectors
 from kingbus.admin.users.login_watch import LoginRecord
-from kingbus.binlog.artificial import build_event
-from kingbus.binlog.event_types import EventType
-from kingbus.pb.command_pb2 import User
-from kingbus.relay.event_forms import EventForm, changes_application_rows
-from kingbus.replicas.proxy.source_access import LoginOutcome
-from kingbus.state.retention import ConnectorDump, OldestBinlogNeededByReplica
+from kingbus.base.pb.command_pb2 import User
+from kingbus.mysql.binlog.artificial import build_event
+from kingbus.mysql.binlog.event_types import EventType
+from kingbus.relay.log.event_forms import EventForm, changes_application_rows
+from kingbus.relay.replicas.proxy.source_access import LoginOutcome
+from kingbus.relay.state.retention import ConnectorDump, OldestBinlogNeededByReplica
 
 PLAIN = KnownConnector(name="r", user="cdc", accounts=[User(name="cdc")])
 UNPACKED = KnownConnector(name="r", user="all", accounts=[User(name="all", tables=["*.*"])])

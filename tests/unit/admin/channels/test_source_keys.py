@@ -5,7 +5,7 @@ import shlex
 import pytest
 
 from kingbus.admin.channels import source_keys
-from kingbus.pb.command_pb2 import SourceConfig, TlsOptions
+from kingbus.base.pb.command_pb2 import SourceConfig, TlsOptions
 
 HELD = source_keys.list_values(SourceConfig(addresses=["a:1", "b:1"], user="repl", mode="gtid", start_from="earliest"))
 

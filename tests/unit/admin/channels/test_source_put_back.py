@@ -2,8 +2,8 @@
 
 from dataclasses import replace
 
-from kingbus.binlog.gtid import GtidSet
-from kingbus.pb.command_pb2 import Command, HistoryDiffers, ReceiverSession
+from kingbus.base.pb.command_pb2 import Command, HistoryDiffers, ReceiverSession
+from kingbus.mysql.binlog.gtid import GtidSet
 from tests.support.admin.failover import ACCEPT_GAP, FIRST, A, started
 from tests.support.admin.fakes import Pair
 

@@ -8,12 +8,12 @@ import trio
 
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.channels.source_report import UnreceivedGtidReporter, ask_leader_for_unreceived_gtids
-from kingbus.errors import KingbusError
-from kingbus.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
-from kingbus.replicas.dump.source_reports import SourceStateReport
-from kingbus.security.secrets import Secret
-from kingbus.servers.server_info import SourceInfo, placeholder_source_info
-from kingbus.state.relay_state import RelayState
+from kingbus.base.errors import KingbusError
+from kingbus.base.pb.command_pb2 import HistoryDiffers, ReceiverSession, SourceChoice, SourceConfig
+from kingbus.base.security.secrets import Secret
+from kingbus.mysql.servers.server_info import SourceInfo, placeholder_source_info
+from kingbus.relay.replicas.dump.source_reports import SourceStateReport
+from kingbus.relay.state.relay_state import RelayState
 from tests.support.relay_logs import gtids
 
 

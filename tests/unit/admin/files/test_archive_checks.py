@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.archive.checks import ArchiveVerifier
+from kingbus.archive.node.checks import ArchiveVerifier
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 from tests.support.archive.files import archived

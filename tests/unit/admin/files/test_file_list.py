@@ -4,10 +4,10 @@ import pytest
 
 from kingbus.admin.files import file_list
 from kingbus.admin.files.file_list import BinlogFileLister
-from kingbus.binlog.gtid import GtidSet
-from kingbus.pb.command_pb2 import Command, Purge
-from kingbus.state import packed_sets
-from kingbus.state.relay_state import RelayState
+from kingbus.base.pb.command_pb2 import Command, Purge
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.relay.state import packed_sets
+from kingbus.relay.state.relay_state import RelayState
 from tests.support.admin.fakes import FakeArchive, FakeArchivedFile
 from tests.support.relay_logs import (
     UUID_A,

@@ -13,8 +13,8 @@ from kingbus.admin.files.storage import (
     STATE_HASH_WAIT_SECONDS_MAX,
     RaftLogInspectionOperations,
 )
+from kingbus.cluster.storage.errors import CorruptRecordError
 from kingbus.raft.types import Entry
-from kingbus.storage.errors import CorruptRecordError
 from tests.support.relay_node import MemoryLog, RelayNode, run_inline
 
 

@@ -12,15 +12,15 @@ from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.api.schema import AddMember
 from kingbus.admin.http.access import PATHS_WITHOUT_AUTH, REQUEST_BODY_BYTES_MAX, AccessMiddleware, AccessSettings
 from kingbus.admin.http.app import create_app
-from kingbus.binlog.gtid import GtidSet
-from kingbus.node.errors import NotLeaderError
-from kingbus.node.lag import MemberLag
-from kingbus.node.status import SnapshotCatchUpProgress
-from kingbus.pb.command_pb2 import Command, MemberAttributes, ReceiverSession, User, UserChanges
-from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, ClusterKeyring, Secret
-from kingbus.state.command import encode_command
-from kingbus.state.contents import copy_protobuf_message
-from kingbus.storage.at_rest import LogEncodingStatus
+from kingbus.base.pb.command_pb2 import Command, MemberAttributes, ReceiverSession, User, UserChanges
+from kingbus.base.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, ClusterKeyring, Secret
+from kingbus.cluster.node.errors import NotLeaderError
+from kingbus.cluster.node.lag import MemberLag
+from kingbus.cluster.node.status import SnapshotCatchUpProgress
+from kingbus.cluster.storage.at_rest import LogEncodingStatus
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.relay.state.command import encode_command
+from kingbus.relay.state.contents import copy_protobuf_message
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.admin.api_client import SOURCE, Browser
 from tests.support.admin.fakes import ELECTION_SECONDS, FAKE_CONTENT, Pair

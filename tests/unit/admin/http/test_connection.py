@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from kingbus.admin.http import connection
 from kingbus.admin.http.access import AsgiReceive, AsgiScope, AsgiSend
-from kingbus.inputs.addresses import Address
-from kingbus.net.connection_limits import ConnectionLimiter, ConnectionLimits
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.net.connection_limits import ConnectionLimiter, ConnectionLimits
 from tests.support.admin.http_server import serving
 
 UPGRADE = (

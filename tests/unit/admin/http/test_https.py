@@ -9,17 +9,21 @@ import pytest
 import trio
 import trio.testing
 
-from kingbus import metrics
-from kingbus.accounts.users import build_user_record
 from kingbus.admin.http import tls as http_tls
 from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.app import create_app
-from kingbus.net.connection_limits import ConnectionLimiter, ConnectionLimits
-from kingbus.pb.command_pb2 import Command, UserChanges
-from kingbus.security.certificate_files import read_ca_bundle, read_certificate_and_key, read_client_ca_bundle_with_crls
-from kingbus.security.revocations import RevokedClientCertificates
-from kingbus.security.secrets import Secret
-from kingbus.state.command import encode_command
+from kingbus.base import metrics
+from kingbus.base.net.connection_limits import ConnectionLimiter, ConnectionLimits
+from kingbus.base.pb.command_pb2 import Command, UserChanges
+from kingbus.base.security.certificate_files import (
+    read_ca_bundle,
+    read_certificate_and_key,
+    read_client_ca_bundle_with_crls,
+)
+from kingbus.base.security.revocations import RevokedClientCertificates
+from kingbus.base.security.secrets import Secret
+from kingbus.relay.accounts.users import build_user_record
+from kingbus.relay.state.command import encode_command
 from tests.support.admin.fakes import Pair
 from tests.support.admin.https_server import get, serving
 from tests.support.issued import OTHER_AUTHORITY, authority_file, issue, issue_to_client, revocation_list

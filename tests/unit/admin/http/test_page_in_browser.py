@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from kingbus.admin.api.schema import time_text
-from kingbus.health.next_step import NO_RESTART_TEXT
+from kingbus.admin.health.next_step import NO_RESTART_TEXT
 from tests.support import shown_page
 from tests.support.browser import Page, opened_page
 from tests.support.health.reports import Facts, healthy_report, source, warns

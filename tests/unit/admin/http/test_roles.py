@@ -6,17 +6,17 @@ from typing import Any
 import pytest
 import trio
 
-from kingbus.accounts.users import (
+from kingbus.admin.common.catch_up import NodeLaggingError
+from kingbus.admin.http.access import AccessSettings
+from kingbus.admin.http.page.routes import load_static_files as page_files
+from kingbus.base.pb.command_pb2 import Channel, Command, LogEnd, User, UserChanges
+from kingbus.relay.accounts.users import (
     LOGIN_DELAY_SECONDS_MAX,
     LOGIN_FAILURES_BEFORE_DELAY,
     build_user_record,
     matches_stored_password,
 )
-from kingbus.admin.common.catch_up import NodeLaggingError
-from kingbus.admin.http.access import AccessSettings
-from kingbus.admin.http.page.routes import load_static_files as page_files
-from kingbus.pb.command_pb2 import Channel, Command, LogEnd, User, UserChanges
-from kingbus.state.command import encode_command
+from kingbus.relay.state.command import encode_command
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 from tests.support.admin.tokens import TOKENS

@@ -3,10 +3,10 @@
 import httpx
 import trio
 
-from kingbus import metrics
 from kingbus.admin.http.server import create_metrics_app, serve_http
-from kingbus.inputs.addresses import Address
-from kingbus.net.sockets import bound_address, open_listening_socket
+from kingbus.base import metrics
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.net.sockets import bound_address, open_listening_socket
 
 LOOPBACK = Address(host="127.0.0.1", port=0)
 

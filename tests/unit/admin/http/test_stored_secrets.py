@@ -14,21 +14,21 @@ from typing import Any, get_args
 import httpx
 import pytest
 
-from kingbus.accounts.roles import AdminApiRole
-from kingbus.accounts.users import build_user_record
 from kingbus.admin.common.audit import SIMILAR_AUDIT_LINES_PER_MINUTE_MAX
 from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.app import create_app
 from kingbus.admin.service.sql import AdminSqlStatementExecutor
-from kingbus.mysql.errors import MySQLError
-from kingbus.pb.command_pb2 import Command, SourceChoice, SourceConfig, UserChanges
-from kingbus.replicas.connections import ReplicaStatus
-from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, Secret
-from kingbus.servers.connection import SourceConnection
-from kingbus.sql.admin_statements import CHANGE_SOURCE_OPTION_NAMES, AdminStatement
-from kingbus.sql.queries import execute_sql_statement
-from kingbus.sql.session import Session
-from kingbus.sql.statements import parse_sql_statement
+from kingbus.base.pb.command_pb2 import Command, SourceChoice, SourceConfig, UserChanges
+from kingbus.base.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, Secret
+from kingbus.mysql.protocol.errors import MySQLError
+from kingbus.mysql.servers.connection import SourceConnection
+from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.accounts.users import build_user_record
+from kingbus.relay.replicas.connections import ReplicaStatus
+from kingbus.relay.sql.admin_statements import CHANGE_SOURCE_OPTION_NAMES, AdminStatement
+from kingbus.relay.sql.queries import execute_sql_statement
+from kingbus.relay.sql.session import Session
+from kingbus.relay.sql.statements import parse_sql_statement
 from tests.support.admin.fakes import Pair
 from tests.support.password_collector import PasswordCollector
 from tests.support.replicas.served_properties import MemoryConnections, MemorySource

@@ -2,10 +2,10 @@
 
 import pytest
 
+from kingbus.admin.health.checks.finding import build_finding
+from kingbus.admin.health.subjects import Subject, SubjectKind
 from kingbus.admin.journal.change_detector import OBSOLETE, OVER, JournalObservation
 from kingbus.admin.journal.endings import Evidence
-from kingbus.health.checks.finding import build_finding
-from kingbus.health.subjects import Subject, SubjectKind
 from tests.support.health.reports import healthy_report
 
 UNHEARD = {

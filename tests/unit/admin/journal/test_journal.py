@@ -21,13 +21,13 @@ from kingbus.admin.journal.change_detector import (
     build_journal_lines,
 )
 from kingbus.admin.journal.webhook import ClusterEventWebhook
-from kingbus.membership.cluster import Cluster
-from kingbus.membership.member import Member
-from kingbus.node.leadership import LeadershipTracker
-from kingbus.pb.command_pb2 import JournalLine, SourceConfig
-from kingbus.retention.purger import ReplicaPurgeForecast
-from kingbus.state.relay_state import RelayState
-from kingbus.state.retention import OldestBinlogNeededByReplica
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.membership.member import Member
+from kingbus.base.pb.command_pb2 import JournalLine, SourceConfig
+from kingbus.cluster.node.leadership import LeadershipTracker
+from kingbus.relay.retention.purger import ReplicaPurgeForecast
+from kingbus.relay.state.relay_state import RelayState
+from kingbus.relay.state.retention import OldestBinlogNeededByReplica
 from tests.support.admin.fakes import FakeReceiverStatus, FakeStatus
 from tests.support.memory_node import eventually
 

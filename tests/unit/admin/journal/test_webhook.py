@@ -8,11 +8,11 @@ import trio
 from kingbus.admin.http.access import AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.journal import webhook as module
 from kingbus.admin.journal.webhook import ClusterEventWebhook
-from kingbus.inputs.addresses import Address
-from kingbus.node.leadership import LeadershipTracker
-from kingbus.pb.command_pb2 import JournalLine
-from kingbus.security.secrets import Secret
-from kingbus.state.relay_state import RelayState
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.pb.command_pb2 import JournalLine
+from kingbus.base.security.secrets import Secret
+from kingbus.cluster.node.leadership import LeadershipTracker
+from kingbus.relay.state.relay_state import RelayState
 from tests.support.admin.http_server import serving
 from tests.support.memory_node import eventually
 

@@ -8,8 +8,8 @@ import pytest
 
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
-from kingbus.security.authority import TrustedAuthorities
-from kingbus.security.secrets import ClusterKeyring, WrongKeyError
+from kingbus.base.security.authority import TrustedAuthorities
+from kingbus.base.security.secrets import ClusterKeyring, WrongKeyError
 from kingbus.transport.errors import CallRefusedError, PeerUnreachableError
 from tests.support.admin.fakes import FakeNode, FakeReply, Member1, Pair
 

@@ -1,7 +1,7 @@
 """The cluster's record of the client certificates that it has issued."""
 
 from kingbus.admin.keys.client_certificates import CERTIFIED_CLIENT_NAMES_MAX, record_issued_certificate
-from kingbus.pb.command_pb2 import ClusterKey, IssuedCertificates
+from kingbus.base.pb.command_pb2 import ClusterKey, IssuedCertificates
 
 
 def test_records_that_seem_expired_go_only_to_make_room():

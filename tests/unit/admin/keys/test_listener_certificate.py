@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 
 from kingbus.admin.keys.listener_certificate import ListenerCertificate
-from kingbus.replicas.server.certificate import CERTIFICATE_LIFETIME, GeneratedCertificate
+from kingbus.relay.replicas.server.certificate import CERTIFICATE_LIFETIME, GeneratedCertificate
 from tests.support.admin.fakes import FakeKeys, Member1, Pair
 
 

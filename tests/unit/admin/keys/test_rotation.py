@@ -17,11 +17,16 @@ from kingbus.admin.common.catch_up import NodeLaggingError
 from kingbus.admin.keys.client_certificates import list_client_certificates
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.keys.rotation import KeyRotationOperations
-from kingbus.pb.command_pb2 import Command, JoinToken, MemberAttributes, SourceConfig
-from kingbus.security.authority import ClusterCertificateAuthority, TrustedAuthorities, is_pinned_ca_or_successor
-from kingbus.security.requirement import ConnectionTlsProperties
-from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, ClusterKeyring, ClusterKeyWriteError, WrongKeyError
-from kingbus.state.command import COMMAND_FORMAT_VERSION_MAX
+from kingbus.base.pb.command_pb2 import Command, JoinToken, MemberAttributes, SourceConfig
+from kingbus.base.security.authority import ClusterCertificateAuthority, TrustedAuthorities, is_pinned_ca_or_successor
+from kingbus.base.security.requirement import ConnectionTlsProperties
+from kingbus.base.security.secrets import (
+    SOURCE_PASSWORD_CIPHER_CONTEXT,
+    ClusterKeyring,
+    ClusterKeyWriteError,
+    WrongKeyError,
+)
+from kingbus.relay.state.command import COMMAND_FORMAT_VERSION_MAX
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Member1, Pair
 

@@ -11,11 +11,11 @@ import trio
 from kingbus.admin.api.token_text import MalformedTokenError, TokenText, hash_of, new_secret
 from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.members.join_tokens import JoinCallHandler
+from kingbus.base.pb.command_pb2 import Command, MemberAttributes
+from kingbus.base.security.authority import ClusterCertificateAuthority, public_key_fingerprint
+from kingbus.base.security.secrets import Secret
 from kingbus.daemon.tls.peer_trust import PeerCertificateRule
-from kingbus.pb.command_pb2 import Command, MemberAttributes
-from kingbus.security.authority import ClusterCertificateAuthority, public_key_fingerprint
-from kingbus.security.secrets import Secret
-from kingbus.state.command import encode_command
+from kingbus.relay.state.command import encode_command
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import FakeKeys, Pair
 

@@ -4,7 +4,7 @@ import pytest
 
 from kingbus.admin.api.schema import AddMember
 from kingbus.admin.members.listed_nodes import decode_join_request, encode_join_request
-from kingbus.security.secrets import ClusterKeyring
+from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.transport.errors import CallRefusedError
 
 KEY, OTHER = ClusterKeyring.generate_random_key(), ClusterKeyring.generate_random_key()

@@ -6,8 +6,8 @@ import pytest
 
 from kingbus.admin.api.schema import ReplaceMember
 from kingbus.admin.members.renewal import MemberReplacement
-from kingbus.pb.command_pb2 import Command, ServerConfig
-from kingbus.state.command import encode_command
+from kingbus.base.pb.command_pb2 import Command, ServerConfig
+from kingbus.relay.state.command import encode_command
 from tests.support.admin.fakes import Pair
 
 URL, ADMIN_URL = "http://127.0.0.1:5004", "http://127.0.0.1:6004"

@@ -8,25 +8,25 @@ import pytest
 import trio
 import trio.testing
 
-from kingbus.accounts.users import (
+from kingbus.admin.channels.source import CHANGE_SOURCE_PATH
+from kingbus.admin.service.sql import AdminSqlStatementExecutor
+from kingbus.admin.users.changes import CHANGE_USERS_PATH
+from kingbus.base.pb.command_pb2 import ReceiverSession, ServerConfig, SourceConfig, TlsOptions, User
+from kingbus.base.security.requirement import REQUIRE_NONE, AccountTlsRequirement
+from kingbus.base.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT
+from kingbus.mysql.protocol.errors import MySQLError
+from kingbus.relay.accounts.users import (
     ADMIN,
     REPLICATION,
     build_user_record,
     matches_stored_password,
     user_from_stored_record,
 )
-from kingbus.admin.channels.source import CHANGE_SOURCE_PATH
-from kingbus.admin.service.sql import AdminSqlStatementExecutor
-from kingbus.admin.users.changes import CHANGE_USERS_PATH
-from kingbus.mysql.errors import MySQLError
-from kingbus.pb.command_pb2 import ReceiverSession, ServerConfig, SourceConfig, TlsOptions, User
-from kingbus.retention.purger import ReplicaPurgeForecast
-from kingbus.security.requirement import REQUIRE_NONE, AccountTlsRequirement
-from kingbus.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT
-from kingbus.sql.admin_statements import AccountSpecification, UserStatement, UserStatementKind
-from kingbus.sql.administration import SourceSettingsChange
-from kingbus.state.relay_state import RelayState
-from kingbus.state.retention import OldestBinlogNeededByReplica
+from kingbus.relay.retention.purger import ReplicaPurgeForecast
+from kingbus.relay.sql.admin_statements import AccountSpecification, UserStatement, UserStatementKind
+from kingbus.relay.sql.administration import SourceSettingsChange
+from kingbus.relay.state.relay_state import RelayState
+from kingbus.relay.state.retention import OldestBinlogNeededByReplica
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.admin.fakes import Pair
 

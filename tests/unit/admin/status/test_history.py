@@ -7,7 +7,7 @@ from kingbus.admin.status.history import (
     ThroughputAndLagSample,
     count_binlog_bytes_after,
 )
-from kingbus.pb.record_pb2 import FileRow
+from kingbus.base.pb.record_pb2 import FileRow
 
 
 def test_metric_samples_from_members_are_merged_using_the_largest_lag() -> None:

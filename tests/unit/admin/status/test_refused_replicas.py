@@ -3,9 +3,9 @@
 import pytest
 
 from kingbus.admin.status.refused_replicas import refused_login_problems
-from kingbus.problems import Problem
-from kingbus.replicas.attempts import REMEMBERED_ADDRESSES_MAX, ReplicaAttachAttempt, ReplicaConnectionAttempts
-from kingbus.state.retention import OldestBinlogNeededByReplica
+from kingbus.base.problems import Problem
+from kingbus.relay.replicas.attempts import REMEMBERED_ADDRESSES_MAX, ReplicaAttachAttempt, ReplicaConnectionAttempts
+from kingbus.relay.state.retention import OldestBinlogNeededByReplica
 
 HERE = "10.0.0.4"
 WARNED = {"n1": Problem(code="replicas-login", text=f"replicas cannot log in from {HERE}")}

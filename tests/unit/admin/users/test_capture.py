@@ -4,13 +4,13 @@ import json
 
 import pytest
 
-from kingbus.accounts.users import build_user_record, user_from_stored_record
 from kingbus.admin.api.schema import ChangeUsers
 from kingbus.admin.users.capture import reencrypt_queries_as_passwords
 from kingbus.admin.users.plan import list_users_for_listener, plan_user_changes
-from kingbus.pb.command_pb2 import Command, MemberAttributes, ServerConfig, SourceConfig, User
-from kingbus.security.secrets import FORWARDING_PASSWORD_CIPHER_CONTEXT, ClusterKeyring
-from kingbus.state.command import encode_command
+from kingbus.base.pb.command_pb2 import Command, MemberAttributes, ServerConfig, SourceConfig, User
+from kingbus.base.security.secrets import FORWARDING_PASSWORD_CIPHER_CONTEXT, ClusterKeyring
+from kingbus.relay.accounts.users import build_user_record, user_from_stored_record
+from kingbus.relay.state.command import encode_command
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from kingbus.accounts.users import ADMIN
 from kingbus.admin.users.plan import plan_first_admin
-from kingbus.pb.command_pb2 import User, UserChanges
-from kingbus.state.configuration import apply_user_changes
-from kingbus.state.relay_state import RelayState
+from kingbus.base.pb.command_pb2 import User, UserChanges
+from kingbus.relay.accounts.users import ADMIN
+from kingbus.relay.state.configuration import apply_user_changes
+from kingbus.relay.state.relay_state import RelayState
 
 ANA = User(name="ana", rights=[ADMIN])
 

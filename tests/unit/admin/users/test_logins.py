@@ -2,11 +2,11 @@
 
 import pytest
 
-from kingbus.accounts.users import build_user_record
 from kingbus.admin.users.logins import AdminApiAccountChecker
-from kingbus.pb.command_pb2 import TlsRequirement, User
-from kingbus.security.requirement import ConnectionTlsProperties
-from kingbus.state.accounts import get_user_account_key
+from kingbus.base.pb.command_pb2 import TlsRequirement, User
+from kingbus.base.security.requirement import ConnectionTlsProperties
+from kingbus.relay.accounts.users import build_user_record
+from kingbus.relay.state.accounts import get_user_account_key
 
 
 def account(host: str, right: str, require: str = "") -> User:

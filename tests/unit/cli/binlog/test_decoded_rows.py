@@ -3,8 +3,8 @@
 import pytest
 import zstandard
 
-from kingbus.rows import decoded_rows
-from kingbus.rows.decoded_rows import RowDecoder
+from kingbus.mysql.rows import decoded_rows
+from kingbus.mysql.rows.decoded_rows import RowDecoder
 from tests.support.binlog.row_events import (
     DELETE,
     PAYLOAD,

@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from kingbus.binlog.header import BINLOG_FILE_MAGIC
 from kingbus.cli.binlog.event_rows import READ_BUFFER_BYTES, decode_rows
+from kingbus.mysql.binlog.header import BINLOG_FILE_MAGIC
 from tests.support.binlog.row_events import QUERY, WRITE, event, row, rows_event, table_map
 
 

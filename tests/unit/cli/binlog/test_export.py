@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.archive.directory import DirectoryStore
-from kingbus.binlog.gtid import GtidSet
+from kingbus.archive.stores.directory import DirectoryStore
 from kingbus.cli.binlog.export_writer import ExportableFile, ExportError, ExportResult, export, select_files_to_export
+from kingbus.mysql.binlog.gtid import GtidSet
 
 UUID = "aaaaaaaa-0000-0000-0000-000000000001"
 

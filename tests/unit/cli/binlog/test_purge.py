@@ -10,8 +10,8 @@ from kingbus.admin.api.errors import UnavailableError
 from kingbus.cli.binlog.commands import _warn_of_replicas_needing_files, warning_about_unpurged_files
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.main import run_cli_command
-from kingbus.retention.purger import ReplicaPurgeForecast
-from kingbus.state.retention import OldestBinlogNeededByReplica
+from kingbus.relay.retention.purger import ReplicaPurgeForecast
+from kingbus.relay.state.retention import OldestBinlogNeededByReplica
 from tests.support.admin.running_api import RunningApi
 from tests.support.terminal import run_on_terminal
 

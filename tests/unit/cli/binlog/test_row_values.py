@@ -2,12 +2,12 @@
 
 import pytest
 
-from kingbus.binlog import charsets
-from kingbus.binlog.errors import MalformedEventError
-from kingbus.rows.json_values import decode_binary_json
-from kingbus.rows.row_values import decode_column_value
-from kingbus.rows.table_maps import ByteReader, TableMapColumn
-from kingbus.rows.times import decode_decimal
+from kingbus.mysql.binlog import charsets
+from kingbus.mysql.binlog.errors import MalformedEventError
+from kingbus.mysql.rows.json_values import decode_binary_json
+from kingbus.mysql.rows.row_values import decode_column_value
+from kingbus.mysql.rows.table_maps import ByteReader, TableMapColumn
+from kingbus.mysql.rows.times import decode_decimal
 
 
 def value(type_: int, metadata: int, data: bytes, **more: object) -> object:

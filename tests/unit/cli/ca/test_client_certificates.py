@@ -9,12 +9,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID
 
+from kingbus.base.pb.command_pb2 import Command
+from kingbus.base.security.authority import ClusterCertificateAuthority, MemberCertificateIdentity
+from kingbus.base.security.certificate_files import read_certificate_and_key
+from kingbus.base.security.requirement import ConnectionTlsProperties
+from kingbus.base.security.revocations import RevokedClientCertificates
 from kingbus.cli.main import run_cli_command
-from kingbus.pb.command_pb2 import Command
-from kingbus.security.authority import ClusterCertificateAuthority, MemberCertificateIdentity
-from kingbus.security.certificate_files import read_certificate_and_key
-from kingbus.security.requirement import ConnectionTlsProperties
-from kingbus.security.revocations import RevokedClientCertificates
 from tests.support.admin.running_api import RunningApi
 
 

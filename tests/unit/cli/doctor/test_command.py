@@ -8,18 +8,18 @@ from typing import Any
 
 import pytest
 
+from kingbus.admin.health.checks.appliers import check_replica_appliers, select_channels_from_relay
+from kingbus.admin.health.checks.examination import find_problems
+from kingbus.admin.health.checks.finding import EXIT_CODE_BY_LEVEL, worst_finding_level
+from kingbus.admin.health.member_warnings import DISK_STALL_WARNING_SECONDS, warn_if_disk_stalls
+from kingbus.admin.health.verdict import derive_cluster_verdict
 from kingbus.admin.status import cluster_status
+from kingbus.base.pb.command_pb2 import ServerConfig
+from kingbus.base.problems import DISK_RESERVE_FULL_TEXT
 from kingbus.cli.main import run_cli_command
 from kingbus.daemon.measures import WRITES_FOR_LATENCY_QUANTILE_MIN, compute_p99_write_seconds
-from kingbus.health.checks.appliers import check_replica_appliers, select_channels_from_relay
-from kingbus.health.checks.examination import find_problems
-from kingbus.health.checks.finding import EXIT_CODE_BY_LEVEL, worst_finding_level
-from kingbus.health.member_warnings import DISK_STALL_WARNING_SECONDS, warn_if_disk_stalls
-from kingbus.health.verdict import derive_cluster_verdict
-from kingbus.pb.command_pb2 import ServerConfig
-from kingbus.problems import DISK_RESERVE_FULL_TEXT
-from kingbus.servers.replica_status import ReplicaStatus
-from kingbus.state.retention import describe_too_small_disk_budget
+from kingbus.mysql.servers.replica_status import ReplicaStatus
+from kingbus.relay.state.retention import describe_too_small_disk_budget
 from tests.support.admin.running_api import RunningApi
 from tests.support.health.replicas import attached, seen
 from tests.support.health.reports import (

@@ -8,8 +8,8 @@ import pytest
 import yaml
 
 from kingbus.admin.status import cluster_status
+from kingbus.base.problems import DISK_RESERVE_FULL_TEXT
 from kingbus.cli.main import run_cli_command
-from kingbus.problems import DISK_RESERVE_FULL_TEXT
 from tests.support.browser import opened_page
 from tests.support.faults import rows
 from tests.support.health.reports import (

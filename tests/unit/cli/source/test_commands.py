@@ -2,8 +2,8 @@
 
 import pytest
 
+from kingbus.base.pb.command_pb2 import SourceConfig
 from kingbus.cli.main import run_cli_command
-from kingbus.pb.command_pb2 import SourceConfig
 from tests.support.admin.running_api import RunningApi
 
 Captured = pytest.CaptureFixture[str]

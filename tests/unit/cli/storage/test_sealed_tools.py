@@ -4,15 +4,15 @@ from pathlib import Path
 
 import pytest
 
+from kingbus.base.pb.command_pb2 import ClusterKey, Command
+from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.cli.binlog.file_sources import DataDirectoryBinlogFiles
 from kingbus.cli.main import run_cli_command
-from kingbus.offline.force_new_cluster import lock_and_inspect_member
-from kingbus.pb.command_pb2 import ClusterKey, Command
+from kingbus.cluster.storage.at_rest import LogEncodingSettings, LogEncryptionKey
+from kingbus.cluster.storage.errors import MissingEncryptionKeyError
+from kingbus.daemon.offline.force_new_cluster import lock_and_inspect_member
 from kingbus.raft.types import Entry
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.state.command import encode_command
-from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey
-from kingbus.storage.errors import MissingEncryptionKeyError
+from kingbus.relay.state.command import encode_command
 from tests.support.lost_majority import Machine
 
 Captured = pytest.CaptureFixture[str]

@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.cli.main import run_cli_command
+from kingbus.cluster.storage.at_rest import LogEncodingSettings, LogEncryptionKey
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.raft.types import Entry, EntryType
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.storage.at_rest import LogEncodingSettings, LogEncryptionKey
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.log import RaftLogStore, RaftLogWriteRequest
 
 TEXT = b"a row of a table; " * 100
 

@@ -4,11 +4,11 @@ from contextlib import suppress
 
 import pytest
 
-from kingbus import config
 from kingbus.admin.api.errors import ConflictError
+from kingbus.base.errors import ConfigError
+from kingbus.base.inputs.table_patterns import TablePatterns
+from kingbus.daemon import config
 from kingbus.daemon.configured.cut_files import ends_in_open_user, refuse_cut_tables
-from kingbus.errors import ConfigError
-from kingbus.inputs.table_patterns import TablePatterns
 
 HEAD = "name: n\npeer-url: http://h:1\ndata-dir: d\nusers:\n- name: cdc\n  role: replication\n  password-file: p\n"
 BEFORE = ("crm.*_public", "shop.*", "!shop.secret")

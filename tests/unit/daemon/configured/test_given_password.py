@@ -7,12 +7,12 @@ import pytest
 import trio
 
 from kingbus.admin.api.errors import SourceRefusedError, UnavailableError
+from kingbus.base.errors import KingbusError
+from kingbus.base.security.secrets import Secret
+from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.layout import PASSWORD_DIGESTS_FILE
 from kingbus.daemon.configured.given_password import ConfiguredPasswordWatcher
 from kingbus.daemon.configured.password_memory import PasswordDigestStore
-from kingbus.errors import KingbusError
-from kingbus.security.secrets import Secret
-from kingbus.storage.directory import DataDirectory
-from kingbus.storage.layout import PASSWORD_DIGESTS_FILE
 
 
 class Log:

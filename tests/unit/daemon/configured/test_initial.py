@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from kingbus.base.pb.command_pb2 import SourceConfig
+from kingbus.base.security.secrets import Secret
 from kingbus.daemon.configured.initial import ChannelSettings, SourceConfigInitializer
-from kingbus.pb.command_pb2 import SourceConfig
-from kingbus.security.secrets import Secret
 
 
 @pytest.mark.parametrize(

@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from kingbus import config
+from kingbus.base.errors import ConfigError
+from kingbus.base.security.secrets import Secret
+from kingbus.cluster.storage.layout import IDENTITY_FILE
+from kingbus.daemon import config
 from kingbus.daemon.configured.node_files import CONFIG_STILL_LOOKS, FileWatcher, NodeFiles
 from kingbus.daemon.startup.options import options_of
-from kingbus.errors import ConfigError
-from kingbus.security.secrets import Secret
-from kingbus.storage.layout import IDENTITY_FILE
 
 
 def write_config(folder: Path, more: str) -> Path:

@@ -6,13 +6,13 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from kingbus import config
-from kingbus.config.credentials import Credentials
+from kingbus.base.security.secrets import SecretError
+from kingbus.cluster.storage.errors import StorageError
+from kingbus.daemon import config
+from kingbus.daemon.config.credentials import Credentials
 from kingbus.daemon.configured.reload import PasswordReloader
 from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
 from kingbus.daemon.startup.signals import ShutdownRequest
-from kingbus.security.secrets import SecretError
-from kingbus.storage.errors import StorageError
 from tests.support.memory_node import eventually
 
 

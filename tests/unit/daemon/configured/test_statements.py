@@ -2,10 +2,10 @@
 
 import json
 
+from kingbus.base.pb.command_pb2 import Command
+from kingbus.base.security.secrets import ClusterKeyring, Secret
 from kingbus.daemon.configured.statements import Note, Statement, digest, find_agreed
-from kingbus.pb.command_pb2 import Command
-from kingbus.security.secrets import ClusterKeyring, Secret
-from kingbus.state.relay_state import RelayState
+from kingbus.relay.state.relay_state import RelayState
 from tests.support.state.applied_commands import Applied
 
 KEYS = ClusterKeyring.generate_random_key()

@@ -6,6 +6,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from kingbus.cluster.storage.copy.errors import StaleCopyManifestError, UnusableDonorError
+from kingbus.cluster.storage.copy.staging import FileRangeToFetch
 from kingbus.daemon.copy import calls
 from kingbus.daemon.copy.download import FILE_READ_RPC_SECONDS_MAX
 from kingbus.daemon.copy.read_ahead import (
@@ -14,8 +16,6 @@ from kingbus.daemon.copy.read_ahead import (
     UNWRITTEN_CHUNKS_MAX,
     FileRangePrefetcher,
 )
-from kingbus.storage.copy.errors import StaleCopyManifestError, UnusableDonorError
-from kingbus.storage.copy.staging import FileRangeToFetch
 
 CHUNK_BYTES = 100
 NEAR, FAR = 0.0005, 0.16

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
+from kingbus.base.membership.cluster import Cluster
+from kingbus.cluster.node.discovery import ClusterInfoReply
+from kingbus.cluster.storage.directory import NodeIdentity
 from kingbus.daemon.startup.options import StartRefusedError
 from kingbus.daemon.startup.removed_member import may_discard
-from kingbus.membership.cluster import Cluster
-from kingbus.node.discovery import ClusterInfoReply
-from kingbus.storage.directory import NodeIdentity
 
 CLUSTER = Cluster.initial([("a", ["http://a:1"])])
 (LEADER,) = CLUSTER.voters

@@ -4,9 +4,9 @@ import pytest
 
 from kingbus.admin.api.token_text import TokenText, new_secret
 from kingbus.admin.members.join_tokens import JOIN_RPC_METHOD
+from kingbus.base.security.authority import ClusterCertificateAuthority
+from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.daemon.startup.token_join import JoinDiscoveryReply, JoinRequestFailedError, send_join_request
-from kingbus.security.authority import ClusterCertificateAuthority
-from kingbus.security.secrets import ClusterKeyring
 from tests.support.daemon.peer_tls import KEY, OTHER_KEY, members
 
 

@@ -7,21 +7,21 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.config import ServerTls
-from kingbus.config.credentials import Credentials
-from kingbus.daemon.tls.listener_tls import ReplicaPortTlsManager
-from kingbus.replicas.server.certificate import GeneratedCertificate
-from kingbus.security.authority import AuthorityLineage, TrustedAuthorities
-from kingbus.security.certificate_files import (
+from kingbus.base.security.authority import AuthorityLineage, TrustedAuthorities
+from kingbus.base.security.certificate_files import (
     CaCertificateBundle,
     CertificateAndKey,
     read_ca_bundle,
     read_certificate_and_key,
 )
-from kingbus.security.reloaded_files import CertificateFileReloader
-from kingbus.security.revocations import RevokedClientCertificates
-from kingbus.security.secrets import ClusterKeyring
-from kingbus.threads import BlockingCallRunner
+from kingbus.base.security.reloaded_files import CertificateFileReloader
+from kingbus.base.security.revocations import RevokedClientCertificates
+from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.daemon.config import ServerTls
+from kingbus.daemon.config.credentials import Credentials
+from kingbus.daemon.tls.listener_tls import ReplicaPortTlsManager
+from kingbus.relay.replicas.server.certificate import GeneratedCertificate
 from tests.support.issued import authority_file, issue
 
 MADE = GeneratedCertificate.generate_first(datetime.now(UTC))

@@ -7,22 +7,22 @@ from datetime import UTC, datetime
 import pytest
 import trio
 
-from kingbus.daemon.tls.peer_tls import PeerCertificateFiles
-from kingbus.membership.cluster import ChangeKind, MemberChange
-from kingbus.pb import peer_pb2
-from kingbus.security.authority import (
+from kingbus.base.membership.cluster import ChangeKind, MemberChange
+from kingbus.base.pb import peer_pb2
+from kingbus.base.security.authority import (
     MEMBER_ORGANIZATIONAL_UNIT,
     ClusterCertificateAuthority,
     MemberCertificateIdentity,
 )
-from kingbus.security.certificate_files import (
+from kingbus.base.security.certificate_files import (
     CaCertificateBundle,
     CertificateAndKey,
     read_ca_bundle,
     read_certificate_and_key,
 )
-from kingbus.security.reloaded_files import CertificateFileReloader
-from kingbus.threads import BlockingCallRunner
+from kingbus.base.security.reloaded_files import CertificateFileReloader
+from kingbus.base.threads import BlockingCallRunner
+from kingbus.daemon.tls.peer_tls import PeerCertificateFiles
 from kingbus.transport.call import receive_one, stranger_hello
 from kingbus.transport.codec import HELLO_LIMITS, FrameBuffer, FrameType, encode_frame, parse_body
 from kingbus.transport.connection import dial

@@ -10,17 +10,17 @@ from functools import partial
 import pytest
 import trio
 
-from kingbus.daemon.tls import peer_tls
-from kingbus.daemon.tls.peer_tls import PeerTlsConnector
-from kingbus.membership.cluster import ChangeKind, MemberChange
-from kingbus.node.dial_back import answer_reachability_checks, dial_back
-from kingbus.security.authority import (
+from kingbus.base.membership.cluster import ChangeKind, MemberChange
+from kingbus.base.security.authority import (
     MEMBER_ORGANIZATIONAL_UNIT,
     ClusterCertificateAuthority,
     MemberCertificateIdentity,
     TrustedAuthorities,
 )
-from kingbus.security.certificate_files import load_pem_into_tls_context
+from kingbus.base.security.certificate_files import load_pem_into_tls_context
+from kingbus.cluster.node.dial_back import answer_reachability_checks, dial_back
+from kingbus.daemon.tls import peer_tls
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import accept_tls, open_listener
 from kingbus.transport.errors import HelloRefusedError, PeerUnreachableError, TlsError
@@ -312,7 +312,7 @@ async def test_on_loopback_another_user_is_no_member_without_a_certificate(monke
         a.transport.register("echo", echo, newcomers=True)
         a.transport._security.trusts_only_own_user = True
         assert (await b.transport.call(a.id, "echo")).status == 200
-        monkeypatch.setattr("kingbus.net.socket_owner.find_client_user", lambda _: 54321)
+        monkeypatch.setattr("kingbus.base.net.socket_owner.find_client_user", lambda _: 54321)
         for is_required in (False, True):
             a.is_required, a.newcomers = is_required, {b.id}
             with pytest.raises(HelloRefusedError, match="must run as the same user"):

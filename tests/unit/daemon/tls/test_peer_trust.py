@@ -4,11 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.pb.command_pb2 import JoinToken, MemberAttributes, PeerTls
+from kingbus.cluster.node.discovery import _members_for_anonymous_caller
 from kingbus.daemon.tls.peer_trust import PeerCertificateRule
-from kingbus.membership.cluster import Cluster
-from kingbus.node.discovery import _members_for_anonymous_caller
-from kingbus.pb.command_pb2 import JoinToken, MemberAttributes, PeerTls
-from kingbus.state.relay_state import RelayState
+from kingbus.relay.state.relay_state import RelayState
 
 CLUSTER = Cluster.initial([(name, [f"http://{name}:1"]) for name in ("a", "b", "c")])
 IDS = [member.id for member in CLUSTER]

@@ -1,0 +1,45 @@
+"""Looks up the rows of `problems.ProblemCode`, and picks the remedy that a site can follow."""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from kingbus.base.api_types import SyncerStatusData
+from kingbus.base.problems import Need, Problem, ProblemCode, ProblemKind, Remedy, Severity
+from kingbus.mysql.protocol.providers import Hosting, Provider, identify_provider
+
+PROBLEM_KINDS_BY_CODE: Final[Mapping[str, ProblemKind]] = {code.value: code.kind for code in ProblemCode}
+
+
+def get_problem_kind(code: str) -> ProblemKind:
+    """Return the row of `code`. A code that this release does not know gets that of a warning without traits."""
+    return PROBLEM_KINDS_BY_CODE.get(code, ProblemCode.MEMBER_WARNS.kind)
+
+
+def is_managed(source: SyncerStatusData) -> bool:
+    """Return whether the advice must fit a provider's server."""
+    return source["hosting"] != Hosting.OWN
+
+
+def identify_source_provider(source: SyncerStatusData) -> Provider | None:
+    return identify_provider(
+        address=source.get("current_addr") or source.get("mysql_addr") or "",
+        version=source.get("source_version") or "",
+        file_name=source.get("last_binlog_file") or "",
+    )
+
+
+def pick_remedy(remedies: Sequence[Remedy], source: SyncerStatusData, assumed: Need = Need.NOTHING) -> Remedy | None:
+    """Return the first remedy whose needs the site of `source` meets, or that are `assumed` to be met."""
+    is_met = {
+        Need.GTIDS: not source.get("by_position"),
+        Need.SAFE_COMMITS: source.get("commits_are_safe"),
+        Need.OWN_SERVER: not is_managed(source),
+    }
+    return next((each for each in remedies if all(is_met[need] for need in each.needs & ~assumed)), None)
+
+
+def get_problem_severity(problem: Problem) -> Severity:
+    """Return the severity of a problem: "warning" if it is marked as only a warning, and otherwise the default for its
+    code. The code must be in `PROBLEM_KINDS_BY_CODE`.
+    """
+    return "warning" if problem.is_only_warning else PROBLEM_KINDS_BY_CODE[problem.code].severity

@@ -1,0 +1,132 @@
+"""Verifies the archived binlog files on behalf of `kingbus archive verify`, a few chunks per admin API request.
+
+Requests run one at a time, and each works for only a few seconds. `verify` defines the possible faults. A file's
+checksum is computed over several requests, so if two clients verify at once, only the checksums of the single chunks
+are compared.
+"""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from kingbus.archive.errors import ArchiveStorageError, DamagedObjectError
+from kingbus.archive.files.archived_file import ArchivedFile
+from kingbus.archive.files.catalogue import ArchivedFileCatalogue
+from kingbus.archive.files.verify import (
+    ArchivedFileVerifier,
+    ArchiveFault,
+    find_catalogue_faults,
+    find_gap_before_local_log,
+    index_files_by_name,
+    was_deleted_or_replaced,
+)
+from kingbus.archive.node.extended_log import BinlogStateWithArchive
+from kingbus.cluster.node.machine import ThreadRunner
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.relay.log.channel_log import ChannelBinlogReader
+
+PART_SECONDS: Final = 5.0
+"""How long one `kingbus archive verify` request keeps checking an archived file before it replies.
+A single slow read may exceed this time.
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChunkVerificationResult:
+    """The result of verifying a part of an archived binlog file: the bytes checked, and any `problem` found.
+    `next_chunk` is the chunk at which the next request continues, or None at the end.
+    """
+
+    size: int
+    next_chunk: int | None = None
+    problem: str = ""
+
+
+class ArchiveVerifier:
+    """Verifies the archived binlog files, and the catalogue that lists them with their checksums.
+
+    `refresh` is a callback that reloads the catalogue from the archive's storage.
+    """
+
+    def __init__(
+        self,
+        *,
+        log: ChannelBinlogReader,
+        catalogue: ArchivedFileCatalogue,
+        runner: ThreadRunner,
+        refresh: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._log = log
+        self._state = BinlogStateWithArchive(lambda: log.state, catalogue)
+        self._catalogue = catalogue
+        self._runner = runner
+        self._refresh = refresh
+        self._one = trio.Lock()
+        self._running: ArchivedFileVerifier | None = None
+
+    def purged(self) -> GtidSet:
+        """Return the GTIDs that are neither in the archive nor in the relay's local binlog files, unless waived."""
+        purged, held = self._state.purged, self._log.state.files
+        lost = (ordinal for ordinal in self._catalogue.without_object if held and ordinal < held[0].ordinal)
+        if (newest := self._catalogue.get_whole_file(max(lost, default=-1))) is not None:
+            purged = purged.union(newest.after)
+        return purged.subtract(self._state.waived_gtids)
+
+    def find_backup_with_purged_gtids(self) -> str | None:
+        """Return the name of a registered backup that contains all transactions that have been purged from both the
+        relay and the archive.
+
+        Return None if there is no such backup. Also return None if the set of purged GTIDs is empty, because without
+        GTIDs the completeness of a backup cannot be determined.
+        """
+        purged, backups = self.purged(), self._log.state.backups
+        complete = (name for name, each in backups.items() if purged and each.contains_gtids(purged))
+        return next(complete, None)
+
+    async def files(self) -> tuple[list[ArchivedFile], list[ArchiveFault]]:
+        """Reload the archive's index, and return the archived binlog files together with the faults that their metadata
+        reveals, such as missing files. Raises ArchiveStorageError.
+        """
+        async with self._one:
+            await self._refresh()
+            faults = await self._runner(lambda: list(find_catalogue_faults(self._catalogue)))
+            files = self._catalogue.files()
+            return files, [*faults, *find_gap_before_local_log(files, self._log.state.files)]
+
+    async def check(self, name: str, chunk: int) -> ChunkVerificationResult | None:
+        """Verify the checksums of the archived binlog file `name` for a few seconds, starting at the chunk numbered
+        `chunk`. Return None if the file or chunk does not exist. Raises ArchiveStorageError.
+        """
+        async with self._one:
+            file = index_files_by_name(self._catalogue.files()).get(name)
+            if file is None or chunk > len(file.stored_chunk_sizes):
+                return None
+            running = self._running
+            if running is None or running.file != file or running.next_chunk != chunk:
+                running = self._running = ArchivedFileVerifier(file, next_chunk=chunk)
+            return await self._verify_next_chunks(running)
+
+    async def _verify_next_chunks(self, running: ArchivedFileVerifier) -> ChunkVerificationResult:
+        size, end = 0, trio.current_time() + PART_SECONDS
+        try:
+            while not running.is_done and (not size or trio.current_time() < end):
+                size += await self._runner(running.read, self._catalogue)
+        except (DamagedObjectError, ArchiveStorageError) as error:
+            self._running = None
+            await self._refresh()
+            if was_deleted_or_replaced(self._catalogue, running.file):
+                is_there = running.file.row.served_name in index_files_by_name(self._catalogue.files())
+                return ChunkVerificationResult(size=size, next_chunk=0 if is_there else None)
+            if isinstance(error, ArchiveStorageError):
+                raise
+            # Remember the damage only for a binlog file that is archived as a single object. A file that is still open
+            # is archived as small temporary objects, which are soon replaced.
+            if running.file.open_file_pieces is None:
+                key = running.file.catalogue_entry_key
+                self._catalogue.corrupt[key] = f"{error} (its entry is {key})"
+            return ChunkVerificationResult(size=size, problem=str(error))
+        if running.is_done:
+            self._catalogue.corrupt.pop(running.file.catalogue_entry_key, None)
+        return ChunkVerificationResult(size=size, next_chunk=None if running.is_done else running.next_chunk)

@@ -1,0 +1,52 @@
+"""Loads and validates the YAML configuration of a kingbus node.
+
+`model` defines the keys, and `constraints` checks the rules that involve several keys. `exposure` says what a port
+on the network needs. `loading`, `yaml_file` and `values` parse the file and its values. `messages` and `flaws` produce
+error messages that never reveal secrets.
+`credentials` reads the password, token and certificate files that the configuration names.
+`installed` has what the node shares with `setup install`, and `shared_keys` the keys on which members must agree.
+"""
+
+from kingbus.daemon.config.loading import load, parse, parse_text
+from kingbus.daemon.config.model import (
+    AdminTls,
+    ArchiveSection,
+    AtRestSection,
+    AuthSection,
+    ChannelSection,
+    ChannelServerSection,
+    Config,
+    EventsSection,
+    PeerTlsOptions,
+    RetainSection,
+    ServerSection,
+    ServerTls,
+    SourceSection,
+    TlsOptions,
+    TlsSection,
+    UserSection,
+    keys,
+)
+
+__all__ = [
+    "AdminTls",
+    "ArchiveSection",
+    "AtRestSection",
+    "AuthSection",
+    "ChannelSection",
+    "ChannelServerSection",
+    "Config",
+    "EventsSection",
+    "PeerTlsOptions",
+    "RetainSection",
+    "ServerSection",
+    "ServerTls",
+    "SourceSection",
+    "TlsOptions",
+    "TlsSection",
+    "UserSection",
+    "keys",
+    "load",
+    "parse",
+    "parse_text",
+]

@@ -1,0 +1,57 @@
+"""The named locks (GET_LOCK) with which commands and guards take turns at a server.
+
+Whoever changes a channel holds the rejoin lock. A brief change also holds the promotion lock. `instance add`, a rejoin
+and a seed do not, because they may take hours and a failover needs that lock. For the same reason, nobody waits for
+the rejoin lock while holding the promotion lock.
+"""
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from typing import Final
+
+from kingbus.base.errors import KingbusError
+from kingbus.mysql.servers.server import AdminServerConnection
+
+PROMOTION_LOCK_NAME: Final = "kingbus_promotion"
+REJOIN_LOCK_NAME: Final = "kingbus_rejoin"
+LOCK_WAIT_SECONDS_MAX: Final = 8
+LOCK_SESSION_IDLE_SECONDS: Final = 6 * 3600
+"""The `wait_timeout` of a rejoin's session, which is idle while another session undoes transactions."""
+
+
+class ServerBusyError(KingbusError):
+    """Raised when another command or a guard is changing the server."""
+
+
+@contextmanager
+def exclusive(server: AdminServerConnection, *, seconds: int = LOCK_WAIT_SECONDS_MAX) -> Iterator[None]:
+    """Hold both locks for a brief change, and then end the session. Wait up to `seconds` for each lock."""
+    with closing(server):
+        for lock in (REJOIN_LOCK_NAME, PROMOTION_LOCK_NAME):
+            if not server.acquire_named_lock(lock, seconds=seconds):
+                why = f"another command or a guard is at work at {server.address}"
+                raise ServerBusyError(why, hint="repeat the command")
+        yield
+
+
+def acquire_rejoin_lock(server: AdminServerConnection, *, waits: bool = False) -> None:
+    """Hold the rejoin lock for long work, until the session ends. Two rejoins would kill each other's sessions."""
+    if not server.acquire_named_lock(REJOIN_LOCK_NAME, seconds=LOCK_WAIT_SECONDS_MAX if waits else 0):
+        raise ServerBusyError(
+            f"another command or a guard is at work at {server.address}, and holds the rejoin lock there"
+        )
+    server.ask(f"SET SESSION wait_timeout = {LOCK_SESSION_IDLE_SECONDS}")
+
+
+@contextmanager
+def holding_promotion_lock(server: AdminServerConnection, seconds: int) -> Iterator[None]:
+    """Keep guards and promotions from changing the server while the block runs. The session stays open."""
+    had_lock = server.rows(f"SELECT IS_USED_LOCK('{PROMOTION_LOCK_NAME}') = CONNECTION_ID()")[0][0]
+    if not server.acquire_named_lock(PROMOTION_LOCK_NAME, seconds=seconds):
+        raise KingbusError("another command or a guard is at work there")
+    try:
+        yield
+    finally:
+        if not had_lock:
+            with suppress(KingbusError):
+                server.ask(f"DO RELEASE_LOCK('{PROMOTION_LOCK_NAME}')")

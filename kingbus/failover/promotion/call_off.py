@@ -1,0 +1,259 @@
+"""Calls off an unfinished promotion of a replica to source, and restores the database servers to their earlier state.
+
+The cluster's record of the promotion is authoritative: once it says `calling-off`, the relay can no longer switch to
+the replica. That record also holds the old source's earlier settings, so any command can call off the promotion, not
+only the command that began it.
+"""
+
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
+from typing import Final
+
+from kingbus.base.texts import format_promotion_command
+from kingbus.failover.channel.change import stop_started_threads
+from kingbus.failover.channel.locks import PROMOTION_LOCK_NAME
+from kingbus.failover.shared import statements
+from kingbus.failover.shared.lock_holder import disconnect, find_lock_holder
+from kingbus.failover.shared.member import ClusterConnection
+from kingbus.failover.shared.next_source import FailoverRequest
+from kingbus.failover.shared.observations import (
+    ConcurrentPromotionError,
+    PromotionError,
+    PromotionRecord,
+    RelayState,
+    SettingsBeforeFence,
+    is_temporary_kingbus_channel,
+)
+from kingbus.failover.shared.read_only import has_started_read_only, would_write_without_semi_sync
+from kingbus.failover.shared.record import PromotionRecordStore, parse_promotion_record
+from kingbus.failover.shared.relay import PromotionRelayClient
+from kingbus.mysql.servers.errors import ServerConnectionLostError, ServerError
+from kingbus.mysql.servers.facts import DatabaseServerFacts
+from kingbus.mysql.servers.read_facts import look
+from kingbus.mysql.servers.replica_status import ReplicaStatus
+from kingbus.mysql.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
+from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
+from kingbus.relay.source.choice.fitness import channel_connects_to
+from kingbus.relay.state.promotion import (
+    OPEN,
+    PROMOTION_BEGUN,
+    PROMOTION_CALLED_OFF,
+    PROMOTION_CALLING_OFF,
+    PROMOTION_SOURCE_SWITCHED,
+)
+
+_CALL_OFF_LOCK_NAME: Final = "kingbus_call_off"
+_CALL_OFF_LOCK_WAIT_SECONDS: Final = 8
+LOGIN_TIMEOUT_SECONDS: Final = 2.0
+_ANSWER_SECONDS_MAX: Final = 10.0
+_URGENT_ANSWER_SECONDS_MAX: Final = 1.5
+"""How long the candidate may take while the next promotion waits. A probe for locks takes a second."""
+_STUCK_CALL_OFF_SECONDS: Final = 3
+
+
+def call_off(
+    member: ClusterConnection,
+    channel: str,
+    account: OperatorAccount,
+    report: Callable[[str], None],
+    *,
+    only_if_abandoned: bool = False,
+    is_urgent: bool = False,
+) -> list[str]:
+    """Call off the unfinished promotion of a replica, restore the servers' earlier settings, and return notes for the
+    operator. Raises KingbusError on failure.
+    """
+    data = member.api.get_binlog_syncer_status(channel=channel).get("promotion")
+    if data is None or data["state"] not in OPEN:
+        report("no promotion is under way, so there is nothing to call off")
+        return []
+    record = parse_promotion_record(data)
+    if record.state == PROMOTION_SOURCE_SWITCHED:
+        raise PromotionError(
+            f"the relay has changed to {record.candidate} as its source already, so the promotion "
+            "of that server cannot be called off",
+            hint=f"finish it instead, by running: {format_promotion_command(record.candidate, account.user)}",
+        )
+    with closing(_connect_to_candidate(account, record, is_urgent=is_urgent)) as candidate:
+        relay = PromotionRelayClient(member, FailoverRequest(candidate_address=record.candidate, channel=channel))
+        if only_if_abandoned and record.state == PROMOTION_BEGUN and _may_promotion_still_be_running(candidate, relay):
+            raise ConcurrentPromotionError(f"another command or guard may be promoting {record.candidate} right now")
+        records = PromotionRecordStore(member, channel)
+        record = records.record_promotion_state(record, PROMOTION_CALLING_OFF)
+        confirm = partial(records.check_is_latest_promotion, record)
+        state = relay.state()
+        reopened = partial(relay.record_source_writable_again, state)
+        notes = restore_servers(
+            record,
+            state,
+            account,
+            report,
+            is_urgent=is_urgent,
+            confirm=confirm,
+            reopened=reopened,
+            suspect=relay.report_start_and_check_row_loss,
+        )
+        records.record_promotion_state(record, PROMOTION_CALLED_OFF)
+    report(f"the promotion of {record.candidate} is called off, and the old source stays in place")
+    return notes
+
+
+def _may_promotion_still_be_running(candidate: AdminServerConnection, relay: PromotionRelayClient) -> bool:
+    """Return whether another process may still be promoting the replica `candidate`, as shown by its promotion lock. If
+    the relay can reach the replica but this host cannot, assume so.
+    """
+    try:
+        return not candidate.acquire_named_lock(PROMOTION_LOCK_NAME)
+    except ServerConnectionLostError:
+        return relay.can_relay_reach_server(candidate.address)
+
+
+def restore_servers(
+    record: PromotionRecord,
+    relay: RelayState,
+    account: OperatorAccount,
+    report: Callable[[str], None],
+    *,
+    is_urgent: bool,
+    confirm: Callable[[], None],
+    reopened: Callable[[str], None],
+    suspect: Callable[[AdminServerConnection, DatabaseServerFacts], str],
+    links_before: Sequence[ReplicaStatus] = (),
+) -> list[str]:
+    """After a called-off promotion, restore the old source's and the replica's earlier settings.
+    Return notes about servers that could not be restored.
+
+    The callback `confirm` raises if another promotion has begun since. `reopened` receives the address of each server
+    that is writable again, and `suspect` returns why a server may have lost rows. Raises ServerError if a server
+    refuses, so that the promotion stays unfinished for another attempt. `links_before` are the replica's channels from
+    before the promotion, if known. `is_urgent` says that no server takes writes until another promotion begins.
+    """
+    notes = []
+    for before in record.fenced:
+        if relay.is_changed and before.address == relay.old_source_address:
+            # Leave this server read-only. The relay had already switched away from it before the called-off promotion
+            # began, so it is not the source.
+            continue
+        is_former = before.address == relay.old_source_address
+        if is_former and relay.has_source_lost_transactions:
+            notes.append(
+                f"the old source {before.address} stays read-only: it has lost transactions that "
+                "the relay has already received"
+            )
+            continue
+        with closing(account.create_server_connection(before.address, login_seconds=LOGIN_TIMEOUT_SECONDS)) as server:
+            obstacles = _restore_writability(server, before, relay, report, confirm, suspect)
+        if not obstacles and "read_only" not in before.were_on:
+            reopened(before.address)
+        notes += obstacles
+    try:
+        with closing(_connect_to_candidate(account, record, is_urgent=is_urgent)) as candidate:
+            if is_urgent:
+                _take_call_off_lock_at_once(candidate)
+            _acquire_call_off_lock(candidate, confirm)
+            _resume_candidate_replication(candidate, record, relay, report, links_before)
+    except ServerError as error:
+        rejoin = account.command("rejoin", record.candidate)
+        notes.append(
+            f"{error}; semi-sync may be on at that replica, which would stop its applier. To repair that, run: {rejoin}"
+        )
+    return notes
+
+
+def _connect_to_candidate(
+    account: OperatorAccount, record: PromotionRecord, *, is_urgent: bool
+) -> AdminServerConnection:
+    seconds = _URGENT_ANSWER_SECONDS_MAX if is_urgent else _ANSWER_SECONDS_MAX
+    return account.create_server_connection(
+        record.candidate, login_seconds=min(seconds, LOGIN_TIMEOUT_SECONDS), seconds=seconds
+    )
+
+
+def _take_call_off_lock_at_once(candidate: AdminServerConnection) -> None:
+    """Take the lock, also from a holder that is stuck. Raises ServerError if a hanging statement keeps it."""
+    if candidate.acquire_named_lock(_CALL_OFF_LOCK_NAME, seconds=1):
+        return
+    holder = find_lock_holder(candidate, _CALL_OFF_LOCK_NAME)
+    if holder is None or holder.seconds < _STUCK_CALL_OFF_SECONDS or not disconnect(candidate, holder):
+        raise ConcurrentPromotionError(f"another command or guard is calling the promotion off at {candidate.address}")
+    if not candidate.acquire_named_lock(_CALL_OFF_LOCK_NAME, seconds=1):
+        raise ServerError(f"an earlier call-off hangs at {candidate.address}")
+
+
+def _acquire_call_off_lock(server: AdminServerConnection, confirm: Callable[[], None]) -> None:
+    """Take the named lock for calling off a promotion on the database server, and call `confirm` to check that no newer
+    promotion has begun.
+
+    This keeps a process that was suspended for a while from undoing a newer promotion. While the process holds the
+    lock, nobody else completes the call-off, and a long suspension makes its session time out.
+    """
+    if not server.acquire_named_lock(_CALL_OFF_LOCK_NAME, seconds=_CALL_OFF_LOCK_WAIT_SECONDS):
+        raise ConcurrentPromotionError(f"another command or guard is calling the promotion off at {server.address}")
+    confirm()
+
+
+def _restore_writability(
+    server: AdminServerConnection,
+    before: SettingsBeforeFence,
+    relay: RelayState,
+    report: Callable[[str], None],
+    confirm: Callable[[], None],
+    suspect: Callable[[AdminServerConnection, DatabaseServerFacts], str],
+) -> list[str]:
+    identity = relay.former_source_uuid if before.address == relay.old_source_address else ""
+    try:
+        _acquire_call_off_lock(server, confirm)
+        facts = look(server)
+        if identity not in {"", facts.uuid}:
+            return [
+                (
+                    f"{before.address} leads to another server now, with a different UUID, so that "
+                    "server's settings were not changed"
+                )
+            ]
+        restoring = statements.restore_read_only_settings_sql(facts, before)
+        if has_started_read_only(facts) and (reason := suspect(server, facts)):
+            return [f"{before.address} stays read-only, because it is suspect and may have lost rows: {reason}"]
+        if would_write_without_semi_sync(relay, before, facts):
+            why = f"{before.address} has restarted without semi-sync, so it stays read-only"
+            by_hand = f"run there: {'; '.join(restoring)}; and then: {ENABLE_SEMI_SYNC_COMMAND}"
+            return [
+                f"{why}. A guard makes it writable automatically. If `kingbus source guard` is not running, {by_hand}"
+            ]
+        if restoring:
+            server.execute_statements(restoring)
+            is_open = "read_only" not in before.were_on
+            report(f"{before.address} is {'writable again' if is_open else 'as it was before'}")
+    except ServerConnectionLostError as error:
+        return [f"{error}; the old source may still be read-only, which `kingbus status` will show"]
+    return []
+
+
+def _resume_candidate_replication(
+    candidate: AdminServerConnection,
+    record: PromotionRecord,
+    relay: RelayState,
+    report: Callable[[str], None],
+    links_before: Sequence[ReplicaStatus],
+) -> None:
+    """After a called-off promotion, make the replica replicate as before: switch off the semi-sync that the promotion
+    enabled, stop the threads that it started, and restart those that it stopped.
+
+    If the promotion added a temporary replication channel to the relay, that channel is kept instead.
+    """
+    state = look(candidate)
+    if state.semi_sync is not None and state.semi_sync.is_enabled and not record.had_semi_sync:
+        candidate.execute_statements(statements.disable_semi_sync_statements(state))
+        report(f"switched semi-sync off again at {state.address}")
+    if stop_started_threads(candidate, links_before):
+        report(f"stopped replication again at {state.address}")
+    if any(map(is_temporary_kingbus_channel, state.links)):
+        return
+    upstream = relay.upstream | {before.address for before in record.fenced}
+    were_stopped = {link.name for link in links_before if link.receives == "No"}
+    for link in state.links:
+        is_cut = link.applies and link.receives == "No" and not link.receive_error
+        if is_cut and link.name not in were_stopped and channel_connects_to(link, upstream):
+            candidate.ask(statements.start_channel_statement(state.dialect, link.name))
+            report(f"{state.address} receives from {link.address} again")

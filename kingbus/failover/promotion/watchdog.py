@@ -1,0 +1,91 @@
+"""Ends a promotion's waits for its candidate, also in the middle of a statement or a request.
+
+A socket's timeout cannot do that, because it is fixed when the wait begins. Another candidate may become fit later.
+"""
+
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import wait
+from contextlib import contextmanager
+from typing import Final
+
+from kingbus.base.background import run_in_daemon_thread
+from kingbus.base.errors import KingbusError
+from kingbus.base.net import resolver
+from kingbus.base.net.lookups import FIRST_WAIT_SECONDS_MAX, SLOW_SECONDS
+from kingbus.mysql.servers.errors import ServerConnectionLostError
+from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
+from kingbus.mysql.servers.wire.driver import DriverConnection
+
+_CHECK_SECONDS: Final = 0.1
+
+
+class OverdueError(KingbusError):
+    """A promotion has waited too long. The message says for what. An interrupted request may still take effect."""
+
+
+def seconds_for_name_servers() -> float:
+    """Return the time for which STOP REPLICA may wait for an I/O thread that asks a silent name server."""
+    return FIRST_WAIT_SECONDS_MAX if resolver.troubles(lasting=SLOW_SECONDS) else 0.0
+
+
+def wait_unless_overdue[T](work: Callable[[], T], is_overdue: Callable[[], bool], what: str) -> T:
+    """Return the result of `work`, or leave it running in its thread and raise OverdueError."""
+    result = run_in_daemon_thread(work)
+    while not wait([result], timeout=_CHECK_SECONDS).done:
+        if is_overdue():
+            raise OverdueError(what)
+    return result.result()
+
+
+class WatchedConnection(AdminServerConnection):
+    """A connection whose hanging logins and statements raise OverdueError once `is_overdue` holds."""
+
+    def __init__(self, account: OperatorAccount, address: str, is_overdue: Callable[[], bool], seconds: float) -> None:
+        super().__init__(
+            address,
+            user=account.user,
+            password=account.password,
+            login_seconds=seconds,
+            seconds=seconds,
+            policy=account.login_policy,
+        )
+        self._is_overdue = is_overdue
+        self._statement: object = None
+        """Stands for the running statement."""
+        self._interrupted: object = None
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Run the thread that interrupts statements."""
+        ended = threading.Event()
+
+        def watch() -> None:
+            last = None
+            while not ended.wait(_CHECK_SECONDS):
+                if last is not None and self._is_overdue() and last is self._statement:
+                    self._interrupted = last
+                    self.interrupt_running_statement()
+                last = self._statement
+
+        threading.Thread(target=watch, daemon=True).start()
+        try:
+            yield
+        finally:
+            ended.set()
+
+    def _log_in(self) -> DriverConnection:
+        return wait_unless_overdue(super()._log_in, self._is_overdue, f"the login at {self.address} hangs")
+
+    @contextmanager
+    def _close_connection_if_lost(self) -> Iterator[None]:
+        self._statement = object()
+        try:
+            with super()._close_connection_if_lost():
+                yield
+        except ServerConnectionLostError as error:
+            if self._interrupted is self._statement:
+                raise OverdueError(f"a statement at {self.address} has not ended") from error
+            raise
+        finally:
+            self._statement = None

@@ -1,0 +1,141 @@
+"""Compares a candidate's settings with the primary's for a command, and gives a seeded server the primary's.
+
+Sites differ on purpose, so the results are only warnings.
+"""
+
+from collections.abc import Callable, Collection, Sequence
+from contextlib import closing, suppress
+from typing import Final, NamedTuple
+
+from kingbus.base.api_types import SyncerStatusData
+from kingbus.base.errors import KingbusError
+from kingbus.failover.app_accounts.survey import list_account_warnings
+from kingbus.failover.shared.member import ClusterConnection
+from kingbus.mysql.servers.behaviour.differences import (
+    Difference,
+    describe_differences,
+    describe_remedy,
+    find_differences,
+    format_option_lines,
+)
+from kingbus.mysql.servers.behaviour.reading import read_behaviour
+from kingbus.mysql.servers.errors import ServerRefusedError
+from kingbus.mysql.servers.server import OperatorAccount
+
+
+class SettingsWarning(NamedTuple):
+    text: str
+    action: str
+
+    def __str__(self) -> str:
+        return f"{self.text}. {self.action[0].upper()}{self.action[1:]}"
+
+
+class Disputed(NamedTuple):
+    """What the primary has had wrong since a promotion, and so must not pass on to a server that has it right."""
+
+    settings: Collection[str] = ()
+    holder_of_accounts: str = ""
+    uncompared_source: str = ""
+    """The primary's predecessor, while nobody knows whether the primary has its settings."""
+
+    @classmethod
+    def from_status(cls, status: SyncerStatusData) -> Disputed:
+        return cls(
+            status["changed_settings"],
+            status["holder_of_accounts"],
+            status["uncompared_source"],
+        )
+
+    @classmethod
+    def fetch(cls, member: ClusterConnection) -> Disputed:
+        """Ask about the default channel. A failure only makes warnings less exact, and is ignored."""
+        with suppress(KingbusError):
+            return cls.from_status(member.api.get_binlog_syncer_status())
+        return cls()
+
+
+UNDISPUTED: Final = Disputed()
+
+
+def compare_settings(
+    operator: OperatorAccount, primary: str, candidate: str, disputed: Disputed = UNDISPUTED
+) -> list[Difference]:
+    """Log in at both servers, and list the differences. Raises KingbusError."""
+    with (
+        closing(operator.create_server_connection(primary)) as source,
+        closing(operator.create_server_connection(candidate)) as server,
+    ):
+        found = find_differences(read_behaviour(source), read_behaviour(server))
+    return [each for each in found if each.name not in disputed.settings]
+
+
+def find_settings_warning(
+    operator: OperatorAccount, primary: str, candidate: str, disputed: Disputed = UNDISPUTED
+) -> SettingsWarning | None:
+    """Say how a candidate differs, or that this is unknown."""
+    try:
+        found = compare_settings(operator, primary, candidate, disputed)
+    except KingbusError as error:
+        text = f"it is unknown whether {candidate} has the settings of {primary}: {error}"
+        return SettingsWarning(text, f"to compare them: kingbus doctor {operator.login_options}")
+    if not found:
+        return None
+    text = describe_differences(primary, candidate, found)
+    action = f"unless that is intended, {describe_remedy(candidate, found)}"
+    if candidate == disputed.uncompared_source:
+        action = f"it was the primary before, and may have the right values: {operator.command('review')}"
+    elif disputed.uncompared_source:
+        text += f". Either may be right, since the primary was never compared with {disputed.uncompared_source}"
+    return SettingsWarning(text, action)
+
+
+def list_candidate_warnings(
+    operator: OperatorAccount,
+    primary: str,
+    candidates: Collection[str],
+    *,
+    relay_user: str = "",
+    disputed: Disputed = UNDISPUTED,
+) -> list[str]:
+    """Return a line for each candidate that lacks accounts, and one for each that has other settings."""
+    settings = (find_settings_warning(operator, primary, each, disputed) for each in sorted(candidates))
+    accounts = list_account_warnings(
+        operator, primary, {*candidates} - {disputed.holder_of_accounts}, relay_user=relay_user
+    )
+    return [*accounts, *map(str, filter(None, settings))]
+
+
+def copy_settings(
+    operator: OperatorAccount,
+    primary: str,
+    address: str,
+    report: Callable[[str], None],
+    disputed: Disputed = UNDISPUTED,
+) -> list[str]:
+    """Give a fresh copy the primary's values. Return notes on what is left to do."""
+    copied: list[Difference] = []
+    # The comparison at the end names whatever has failed.
+    with suppress(KingbusError), closing(operator.create_server_connection(address)) as server:
+        for each in compare_settings(operator, primary, address, disputed):
+            with suppress(ServerRefusedError):
+                if each.statement:
+                    server.ask(each.statement)
+                    copied.append(each)
+            if each.statement and not server.is_connected:
+                break
+    if copied:
+        report(f"gave {address} the primary's {', '.join(each.name for each in copied)}")
+    warning = find_settings_warning(operator, primary, address, disputed)
+    return [*_advise_on_restart(address, copied), *([str(warning)] if warning else [])]
+
+
+def _advise_on_restart(address: str, copied: Sequence[Difference]) -> list[str]:
+    fleeting, notes = [each for each in copied if not each.lasts], []
+    if lines := format_option_lines(fleeting):
+        notes.append(f"so that {address} keeps the primary's settings over a restart, add to its my.cnf: {lines}")
+    if names := [each.name for each in fleeting if not each.options]:
+        notes.append(
+            f"{address} has the primary's {', '.join(names)} only until it restarts; set that as the primary does"
+        )
+    return notes

@@ -1,0 +1,80 @@
+"""For `kingbus doctor`, finds the problems that are visible in the relay's own status, and describes whether semi-sync
+and automatic failover are in use. This module does no I/O.
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from kingbus.admin.health.report import read_obstacle_kind
+from kingbus.base.api_types import SyncerStatusData
+from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT
+from kingbus.base.problems import ProblemCode
+from kingbus.base.texts import quote_shell_word, remove_backticks
+from kingbus.failover.readiness.shortfalls import CheckedFeature, UnmetRequirement
+from kingbus.relay.state.failover_obstacles import FailoverObstacleKind
+
+_SEMI_SYNC_PROBLEM_CODE_PREFIXES: Final = ("semi-sync-", ProblemCode.COMMITS_WAIT, ProblemCode.LOCKOUT_RISK)
+"""The prefixes of the problem codes in the relay's status that concern semi-sync with the source."""
+
+
+def list_unmet_relay_requirements(
+    status: SyncerStatusData, *, has_candidates: bool, is_by_position: bool
+) -> Iterator[UnmetRequirement]:
+    """Yield the problems that `kingbus doctor` can see in the relay's status without logging in to a database server,
+    such as stopped replication from the source or no replica to fail over to.
+    """
+    if status["status"] != "running":
+        text = f"the receiver is {status['status']}"
+        yield UnmetRequirement(feature=CheckedFeature.RELAY, text=text, action="kingbus source status")
+    for problem in status["problems"]:
+        if problem["code"].startswith(_SEMI_SYNC_PROBLEM_CODE_PREFIXES):
+            action = problem.get("step") or remove_backticks(problem["action"])
+            yield UnmetRequirement(feature=CheckedFeature.SEMI_SYNC, text=problem["text"], action=action)
+    if is_by_position:
+        for step in (CheckedFeature.FAILOVER, CheckedFeature.UNDO):
+            yield UnmetRequirement(
+                feature=step,
+                text="the relay pulls without GTIDs, by binlog file and position",
+                action=SWITCH_GTIDS_ON_HINT,
+            )
+    elif not status.get("keeps_instances"):
+        yield UnmetRequirement(
+            feature=CheckedFeature.FAILOVER,
+            text="the relay has not pulled from a source yet",
+            action="kingbus source status",
+        )
+    elif not has_candidates:
+        yield UnmetRequirement(
+            feature=CheckedFeature.FAILOVER,
+            text="no replica is recorded as a candidate for promotion",
+            action="kingbus instance add HOST:PORT --as USER",
+        )
+    failover = status.get("failover")
+    if failover and failover["is_guarded"] and not failover["candidate"]:
+        text = f"a guard would not fail over now: {remove_backticks(failover['obstacle'])}"
+        if read_obstacle_kind(status) is FailoverObstacleKind.GUARDS_UNKNOWN:
+            text = f"it is not known whether a guard would fail over now: {failover['obstacle']}"
+        yield UnmetRequirement(feature=CheckedFeature.FAILOVER, text=text)
+
+
+def describe_feature_usage(status: SyncerStatusData, user: str) -> dict[CheckedFeature, str]:
+    """Return a line of `kingbus doctor` output for each of relaying, semi-sync and failover. The line says that the
+    feature is in use, or gives the command that enables it.
+    """
+    login, failover = f"--as {quote_shell_word(user)}", status.get("failover")
+    found = {
+        CheckedFeature.RELAY: f"it pulls from {status['current_addr']}",
+        CheckedFeature.SEMI_SYNC: f"it is off; to switch it on: kingbus source semi-sync on {login}",
+        CheckedFeature.FAILOVER: f"no guard runs; once semi-sync is on: kingbus source guard {login}",
+    }
+    if status["semi_sync"]:
+        is_safe = status.get("commits_are_safe")
+        found[CheckedFeature.SEMI_SYNC] = "it is on" + (", and commits are safe" if is_safe else "")
+        found[CheckedFeature.FAILOVER] = f"no guard runs; to start one: kingbus source guard {login}"
+    if failover and failover["candidate"]:
+        found[CheckedFeature.FAILOVER] = f"a guard would promote {failover['candidate']}"
+    elif failover and failover["guards"]:
+        found[CheckedFeature.FAILOVER] = "a guard runs, but would not fail over now"
+    elif failover and failover.get("guards_unknown"):
+        found[CheckedFeature.FAILOVER] = "it is not known yet whether a guard runs"
+    return found

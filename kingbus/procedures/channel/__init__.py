@@ -1,4 +1,0 @@
-"""Changes a replica's channel: `locks` keeps others out, and `change` stops, changes and starts the channel.
-
-`attachment` builds the statements, and `monitor` finds the moment at which a MySQL replica stops without delay.
-"""

@@ -1,0 +1,280 @@
+"""Plans a point-in-time recovery: checks whether the relay's binlog, including archived files, can bring a backup to
+the chosen transaction, and lists the files to apply.
+
+This module does no I/O. An impossible recovery raises RecoveryPlanError, except that purged transactions are only
+listed in the plan as missing.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+from kingbus.base.errors import KingbusError
+from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
+from kingbus.base.pb.command_pb2 import ReceiverSession, SourceConfig
+from kingbus.base.pb.record_pb2 import FileRow
+from kingbus.base.texts import escape_and_truncate
+from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
+from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
+from kingbus.mysql.binlog.mariadb_gtid import (
+    MARIADB,
+    MYSQL,
+    MariadbGtidPosition,
+    is_mariadb_domain_server_key,
+    make_domain_server_key,
+)
+from kingbus.recover.search.question import transactions
+from kingbus.relay.log.log_end import BinlogStopPosition
+from kingbus.relay.log.served_rows import ARCHIVED_BATCH_INDEX_BASE
+from kingbus.relay.state.by_position import gtids_by_position
+from kingbus.relay.state.gaps import gtids_purged_before_first_file
+
+SKIPPED_GTIDS_LISTED_MAX: Final = 100
+"""A recovery plan lists up to this many skipped transactions (`--without`) individually, each with its own stopping
+point and SQL statements. A larger number is skipped as one GTID set.
+"""
+APPLIED_TRANSACTIONS_PER_SECOND: Final = 2000
+"""The assumed number of small transactions that a restored server applies per second, used to estimate a recovery's
+duration. The figure is for a server with two processors and durable commit settings.
+"""
+APPLIED_BYTES_PER_SECOND: Final = 20 << 20
+"""The assumed rate, in bytes per second, at which a restored server applies large transactions. It is used only to
+estimate a recovery's duration in advance.
+"""
+
+
+class RecoveryPlanError(KingbusError):
+    """The error that says why the requested point-in-time recovery is impossible."""
+
+
+class RelayStateForPlanning(Protocol):
+    """The binlog files, GTID sets and source settings of the relay that are needed to plan a recovery. This is a subset
+    of `served_rows.ReadOnlyChannelState`.
+    """
+
+    @property
+    def files(self) -> Sequence[FileRow]: ...
+    @property
+    def executed(self) -> GtidSet: ...
+    @property
+    def purged(self) -> GtidSet: ...
+    @property
+    def source(self) -> ReceiverSession | None: ...
+    @property
+    def source_config(self) -> SourceConfig | None: ...
+    def previous_gtids(self, row: FileRow) -> bytes: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BinlogFilePart:
+    """The part of one binlog file that a point-in-time recovery applies: about `size` bytes before the binlog position
+    `until`.
+
+    `file` is the name under which the relay serves the file.
+    """
+
+    file: str
+    size: int
+    until: int
+    archived: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BinlogRecoveryPlan:
+    """The plan of a point-in-time recovery, which takes a restored backup from its GTID set `start` to the binlog
+    position `end`.
+
+    `missing` has the needed transactions that the relay has neither on disk nor in its archive. `left_out` has the
+    transactions that the operator chose to skip.
+    """
+
+    start: GtidSet
+    end: BinlogStopPosition
+    missing: GtidSet
+    left_out: GtidSet
+    transactions: int
+    parts: Sequence[BinlogFilePart]
+
+    @property
+    def estimated_bytes(self) -> int:
+        """The approximate number of binlog bytes that the restored server must apply in this recovery."""
+        return sum(part.size for part in self.parts)
+
+    @property
+    def seconds(self) -> int:
+        """The estimated number of seconds that a typical server needs to apply this recovery's transactions."""
+        by_count, by_size = (
+            self.transactions / APPLIED_TRANSACTIONS_PER_SECOND,
+            self.estimated_bytes / APPLIED_BYTES_PER_SECOND,
+        )
+        return round(max(by_count, by_size))
+
+
+def gtid_set_flavor(gtids: GtidSet) -> str:
+    """Return the flavor of a GTID set, `mysql` or `mariadb`, or "" for an empty set."""
+    if not gtids:
+        return ""
+    return MARIADB if any(map(is_mariadb_domain_server_key, gtids.uuids())) else MYSQL
+
+
+def parse_single_gtid(text: str) -> GtidSet:
+    """Parse the text of exactly one GTID into a GTID set. Raises MalformedGtidSetError if the text is invalid or names
+    several transactions.
+    """
+    found = transactions(text)
+    if found.count() != 1:
+        raise MalformedGtidSetError(f"{text[:100]!r} is not the GTID of one transaction")
+    return found
+
+
+def find_missing_gtids(had: GtidSet, target: GtidSet) -> GtidSet:
+    """Return the part of `target` that a server with the GTID set `had` lacks.
+
+    A MariaDB server has everything in a domain up to its last sequence number, whichever server wrote it.
+    """
+    if gtid_set_flavor(had) != MARIADB:
+        return target.subtract(had)
+    position, found = MariadbGtidPosition.from_gtid_set(had), GtidSet()
+    for uuid, tag, first, last in target.runs():
+        begin = max(first, position.sequence_in_domain(uuid) + 1)
+        if begin <= last:
+            found.add(uuid, tag, begin, last)
+    return found
+
+
+def format_gtid_set(gtids: GtidSet) -> str:
+    """Format a GTID set in the notation of its server flavor: UUIDs with intervals for MySQL, and the last GTID of each
+    domain for MariaDB.
+    """
+    return str(MariadbGtidPosition.from_gtid_set(gtids)) if gtid_set_flavor(gtids) == MARIADB else str(gtids)
+
+
+def plan_recovery(
+    state: RelayStateForPlanning, backup: GtidSet, end: BinlogStopPosition, *, left_out: GtidSet | None = None
+) -> BinlogRecoveryPlan:
+    """Plan a point-in-time recovery: work out which transactions and binlog files bring a backup with the GTID set
+    `backup` to the binlog position `end`, skipping the transactions `left_out`.
+
+    Raise RecoveryPlanError if the recovery is impossible.
+    """
+    left_out = left_out or GtidSet()
+    executed, target = state.executed, end.executed
+    modes = {each.mode for each in (state.source_config, state.source) if each is not None}
+    if not target or "position" in modes:
+        raise RecoveryPlanError(
+            describe_need_for_gtids("a recovery"),
+            hint="apply the files from the backup's position on, which `kingbus binlog export` writes; "
+            + SWITCH_GTIDS_ON_HINT,
+        )
+    _check_same_flavor(backup, executed)
+    if not backup.contains(gtids_by_position(state.source)):
+        raise RecoveryPlanError(
+            "the backup is from before the relay changed from positions to GTIDs, so a recovery "
+            "by GTID cannot start from it",
+            hint="apply the files from the backup's position on: kingbus binlog export",
+        )
+    if unknown := _find_never_logged_gtids(backup, state):
+        raise RecoveryPlanError(
+            f"the backup contains transactions that the source never sent: {_abbreviate_gtid_set(unknown)}",
+            hint="check whether it is a backup of another server, or of a replica that was written to directly",
+        )
+    if later := _find_backup_gtids_past_target(backup, target, executed):
+        raise RecoveryPlanError(
+            "the recovery's end point is too early, because the backup was taken after that end: "
+            f"it already contains {_abbreviate_gtid_set(later)}",
+            hint="restore an older backup, taken before the point at which the recovery should stop",
+        )
+    _check_skipped_gtids(backup, target, left_out)
+    needed = find_missing_gtids(backup, target).subtract(left_out)
+    missing = needed.intersect(state.purged)
+    return BinlogRecoveryPlan(
+        start=backup,
+        end=end,
+        missing=missing,
+        left_out=left_out,
+        transactions=needed.count(),
+        parts=_list_file_parts_to_apply(state, needed.subtract(missing), end),
+    )
+
+
+def _find_never_logged_gtids(backup: GtidSet, state: RelayStateForPlanning) -> GtidSet:
+    """Return the GTIDs of the backup that the relay has never seen from the source, which suggest a backup of a
+    different server.
+
+    For MariaDB only the last GTID of each domain is checked, and it is accepted if it is older than the relay's oldest
+    binlog file.
+    """
+    if gtid_set_flavor(backup) != MARIADB:
+        return backup.subtract(state.executed)
+    found, purged = (GtidSet(), MariadbGtidPosition.from_gtid_set(gtids_purged_before_first_file(state)))
+    for domain, (server, last) in MariadbGtidPosition.from_gtid_set(backup).last.items():
+        key = make_domain_server_key(domain, server)
+        if last > purged.sequence_in_domain(key) and not state.executed.contains_gtid(key, "", last):
+            found.add(key, "", last, last)
+    return found
+
+
+def _find_backup_gtids_past_target(backup: GtidSet, end: GtidSet, executed: GtidSet) -> GtidSet:
+    """Return the GTIDs that the backup contains although they come after `end`, the GTID set at which the recovery
+    should stop. For MariaDB, return only the last GTID of each such domain.
+    """
+    if gtid_set_flavor(backup) != MARIADB:
+        return backup.subtract(end)
+    found, highest, later = (GtidSet(), MariadbGtidPosition.from_gtid_set(end), executed.subtract(end))
+    for domain, (server, last) in MariadbGtidPosition.from_gtid_set(backup).last.items():
+        key = make_domain_server_key(domain, server)
+        if last > highest.sequence_in_domain(key) or later.contains_gtid(key, "", last):
+            found.add(key, "", last, last)
+    return found
+
+
+def _check_same_flavor(backup: GtidSet, executed: GtidSet) -> None:
+    of_backup, of_log = gtid_set_flavor(backup), gtid_set_flavor(executed)
+    if of_backup and of_log and of_backup != of_log:
+        names = {MYSQL: "MySQL", MARIADB: "MariaDB"}
+        raise RecoveryPlanError(f"the backup is from {names[of_backup]}, but the log is from {names[of_log]}")
+
+
+def _check_skipped_gtids(backup: GtidSet, target: GtidSet, left_out: GtidSet) -> None:
+    if outside := left_out.subtract(target):
+        raise RecoveryPlanError(
+            f"{_abbreviate_gtid_set(outside)} cannot be left out: it is not before that end, the "
+            "point at which the recovery stops",
+            hint="remove it from --without: a recovery never applies transactions after its end point",
+        )
+    if had := left_out.subtract(find_missing_gtids(backup, left_out)):
+        raise RecoveryPlanError(
+            f"{_abbreviate_gtid_set(had)} cannot be left out: the backup contains it, so the "
+            "restored server already has its changes",
+            hint="restore an older backup, taken before the transactions that you want to leave out",
+        )
+
+
+def _list_file_parts_to_apply(
+    state: RelayStateForPlanning, needed: GtidSet, end: BinlogStopPosition
+) -> list[BinlogFilePart]:
+    """List the binlog files that contain the transactions `needed`, oldest first, each with the approximate bytes to
+    apply. If a file also has other transactions, its size is scaled by the share of needed transactions.
+    """
+    found: list[BinlogFilePart] = []
+    files = [file for file in state.files if file.ordinal <= end.ordinal]
+    after = end.executed
+    for file in reversed(files):
+        encoded = state.previous_gtids(file)
+        before = GtidSet.decode(encoded) if encoded else GtidSet()
+        held = after.subtract(before).subtract(state.purged)
+        applied = held.intersect(needed).count()
+        if applied:
+            position = end.position if file.ordinal == end.ordinal else file.end_position
+            size = position - max(file.cut_position, FIRST_EVENT_POSITION)
+            size = size * applied // held.count()
+            archived = file.first_index >= ARCHIVED_BATCH_INDEX_BASE
+            found.append(BinlogFilePart(file=file.served_name, size=size, until=position, archived=archived))
+        after = before
+        if not needed.overlaps(after):
+            break
+    return found[::-1]
+
+
+def _abbreviate_gtid_set(gtids: GtidSet) -> str:
+    return escape_and_truncate(format_gtid_set(gtids), 500)

@@ -1,0 +1,305 @@
+"""After a recovery, checks that the rows which the unwanted transactions (the "mistake") changed have their earlier
+values on the recovered server, and that their parent rows exist.
+"""
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from dataclasses import KW_ONLY, dataclass, field
+from functools import cache
+from itertools import chain
+from typing import Final
+
+from kingbus.base.texts import escape_and_truncate
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.rows.definitions import ColumnDefinition
+from kingbus.mysql.rows.errors import NotReproducibleInSqlError
+from kingbus.mysql.rows.exact_rows import TableRowLiteralDecoder
+from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, ParsedBinlogStatement, QualifiedTableName
+from kingbus.recover.mistakes.history import StoredBinlogApiClient, format_table_search_parameter
+from kingbus.recover.mistakes.log.decoders import RowDecoderCache
+from kingbus.recover.mistakes.log.found import BinlogSearchResult
+from kingbus.recover.mistakes.log.timeline import DdlTimeline
+from kingbus.recover.mistakes.lookups import RestoredServerRowLookup
+from kingbus.recover.mistakes.migrations import read_ddl_timeline
+from kingbus.recover.mistakes.row_files import list_rows_needing_backfill, write_rows_to_json_file
+from kingbus.recover.mistakes.selection import TransactionSelection
+from kingbus.recover.mistakes.summary import SelectionSummary
+from kingbus.recover.mistakes.table_structures import TableStructure
+from kingbus.recover.run.evidence import format_first_names
+from kingbus.recover.run.migrations import MigrationFindings
+from kingbus.recover.run.samples import SAMPLED_TRANSACTIONS_MAX
+from kingbus.recover.run.target import RestoredServer
+from kingbus.recover.run.touched_rows import UnwantedRowChangeCollector
+
+_GTID_RANGES_PER_SEARCH_MAX: Final = 100
+"""The maximum number of GTID ranges in one binlog search request, which keeps the request's URL short enough."""
+
+
+def find_oldest_transactions(history: StoredBinlogApiClient, gtids: GtidSet) -> list[BinlogSearchResult]:
+    """Search the relay's binlog for the oldest transactions of `gtids`, and return up to `SAMPLED_TRANSACTIONS_MAX` of
+    them, oldest first.
+    """
+    asked = GtidSet()
+    for _, run in zip(range(_GTID_RANGES_PER_SEARCH_MAX), gtids.runs(), strict=False):
+        asked.add(*run)
+    return history.find_oldest_in_gtid_set(asked, limit=SAMPLED_TRANSACTIONS_MAX)[0]
+
+
+@dataclass(eq=False, repr=False)
+class RecoveredRowsCheck:
+    """Checks that the tables of a recovered server show no effects of the unwanted transactions, which the recovery
+    skipped or stopped before. `wanted` selects the tables to check.
+
+    The methods yield warnings, and raise KingbusError and sqlite3.Error.
+
+    It checks the recovered server `target`. The callback `precedes` tells whether the restored backup is
+    known to be older than a given transaction.
+    """
+
+    history: StoredBinlogApiClient
+    target: RestoredServer
+    wanted: Callable[[QualifiedTableName], bool]
+    _: KW_ONLY
+    has_backup: bool
+    precedes: Callable[[BinlogSearchResult], bool]
+    backfill_file: str | None = field(default=None, init=False)
+    """The path of a file with the keys of the recovered rows that a later data migration missed, so that the
+    operator can migrate those rows by hand. None if no such file was written.
+    """
+    rows: Counter[QualifiedTableName] = field(default_factory=Counter, init=False)
+    """For each table, the number of rows that have been checked on the recovered server."""
+
+    def warn_if_stop_transaction_applied(self, gtid: GtidSet, *, compares_rows: bool) -> Iterator[str]:
+        """Yield warnings if the recovered server's data shows the effects of the transaction `gtid`, before which the
+        recovery was to stop (`--before`). The backup may already have contained that transaction.
+        """
+        found = find_oldest_transactions(self.history, gtid) if self.has_backup else []
+        tables = _RenamedTableResolver(
+            self.target, found, DdlTimeline(), lambda table: compares_rows and self.wanted(table)
+        )
+        with closing(UnwantedRowChangeCollector(tables.find_table_and_decoder)) as touched:
+            self.history.stream_transactions(found, touched)
+            yield from self._warn_of_emptied_tables(touched)
+            for structure in touched.structures.values():
+                yield from self._warn_of_differing_rows(touched, structure, set(), found[0])
+
+    def check_skipped_transactions(
+        self, gtids: GtidSet, applied: GtidSet, migrations: MigrationFindings
+    ) -> Iterator[str]:
+        """Yield warnings where the recovered server's data still shows effects of the transactions `gtids`, which the
+        recovery skipped.
+
+        `applied` are all other transactions up to the recovery's target.
+        """
+        history, target, summary = self.history, self.target, SelectionSummary()
+        found = history.find_selected_transactions(TransactionSelection(gtids=gtids), summary, GtidSet())
+        timeline = read_ddl_timeline(
+            history,
+            found,
+            summary.tables,
+            applied,
+            ignores_case=target.has_case_insensitive_table_names(),
+            known=migrations.earlier_ddl,
+        )
+        if timeline.unseen:
+            yield (
+                "the tables that the skipped transactions changed could not be followed through "
+                f"later DDL: {timeline.unseen}"
+            )
+        tables = _RenamedTableResolver(target, found, timeline, self.wanted)
+        present = set(filter(self.wanted, target.list_user_tables()))
+        with closing(UnwantedRowChangeCollector(tables.find_table_and_decoder)) as touched:
+            history.stream_transactions(found, touched)
+            yield from self._warn_of_emptied_tables(touched)
+            for structure in touched.structures.values():
+                yield from self._warn_of_differing_rows(touched, structure, present, found[0])
+            if migrations.data_migrations and touched.structures:
+                rows = (
+                    list_rows_needing_backfill(
+                        structure,
+                        migrations.data_migrations,
+                        touched.iter_rows_before_unwanted_changes(structure.table),
+                    )
+                    for structure in touched.structures.values()
+                )
+                self.backfill_file = write_rows_to_json_file("backfill", chain.from_iterable(rows))
+        for table in filter(self.wanted, touched.unread):
+            yield (
+                f"the rows of {escape_and_truncate(str(table))} that the mistake touched could "
+                f"not be compared with the recovered server: {touched.unread[table]}"
+            )
+        if children := sorted({str(key.child_table) for key in touched.repointed}):
+            yield (
+                "the recovery skipped transactions, and what is left out changed keys to which "
+                f"{format_first_names(children)} refers by a foreign key. Child rows that were written afterwards may "
+                "now belong to another parent"
+            )
+        for child in {key.child_table for key in touched.orphaned if key.on_delete_rule} & present:
+            if _was_table_swapped_in_by_rename(timeline, child):
+                yield (
+                    f"{escape_and_truncate(str(child))} was replaced by a copy after the skipped transactions, as in "
+                    "an online schema change, so it lacks any rows that those transactions deleted there by a cascade"
+                )
+        for parent, child in self._find_cascading_parents(touched, present).items():
+            former = timeline.former_table_name(parent, timeline.start) or parent
+            names = format_table_search_parameter(timeline.schema_history(former, timeline.start).table_names)
+            if hit := next(
+                history.iter_transactions_after(found[0], applied, page=1, table=names, kind=CHANGE_KIND_DELETE), None
+            ):
+                yield (
+                    f"the later transaction {hit['gtid']} deleted from {escape_and_truncate(str(parent))}, and through "
+                    f"a foreign key cascade may have taken along rows of {escape_and_truncate(str(child))} that the "
+                    "recovery should have brought back"
+                )
+
+    def _warn_of_emptied_tables(self, touched: UnwantedRowChangeCollector) -> Iterator[str]:
+        for gtid, statement in touched.removals if self.has_backup else ():
+            if gone := _list_emptied_tables(self.target, statement, self.wanted):
+                yield (
+                    f"{format_first_names(gone)} is empty or absent as if {gtid} had been applied. The backup may have "
+                    "been running while that transaction was committed, as with a dump that took no snapshot"
+                )
+
+    def _warn_of_differing_rows(
+        self,
+        touched: UnwantedRowChangeCollector,
+        structure: TableStructure,
+        related: set[QualifiedTableName],
+        first: BinlogSearchResult,
+    ) -> Iterator[str]:
+        """Verify that the rows of one table that the unwanted transactions changed have their earlier values on the
+        recovered server, and yield a warning for the first difference.
+
+        Also warn of rows that lack their foreign key parent, if both tables are in `related`.
+        """
+        lookup = RestoredServerRowLookup(self.target.query_with_long_timeout, structure)
+        keys = [
+            key
+            for key in (*structure.foreign_keys_to_parents, *structure.foreign_keys_from_children)
+            if {key.child_table, key.parent_table} <= related
+        ]
+        results = touched.iter_written_row_batches(structure.table) if self.has_backup else iter(())
+        are_there = (not any(lookup.find_unrestored_rows(rows)) for rows in results)
+        if next(are_there, False) and all(are_there):
+            yield (
+                f"on the recovered server, {escape_and_truncate(str(structure.table))} has the rows "
+                "that the mistake wrote, and the binlog does not show whether it had them "
+                "before. The backup may already have contained the unwanted transactions"
+            )
+        for rows in touched.iter_changed_row_batches(structure.table):
+            self.rows[structure.table] += len(rows)
+            if row := next(lookup.find_unrestored_rows(rows), None):
+                yield (
+                    f"rows of {escape_and_truncate(str(structure.table))} are not as before the mistake, such as the "
+                    f"row {lookup.format_row_key(row)}. Either the backup already contained the unwanted transactions, "
+                    "or later transactions or their cascades have changed or deleted these rows"
+                )
+                return
+            for key in keys:
+                for value in lookup.find_orphaned_foreign_key_value(rows, key):
+                    yield (
+                        "because the unwanted transactions were left out, rows of "
+                        f"{escape_and_truncate(str(key.child_table))} lack their parent in "
+                        f"{escape_and_truncate(str(key.parent_table))}, such as the rows that refer to the key {value}"
+                    )
+                    return
+        if self.has_backup and touched.is_keyless_with_only_deletes(structure.table) and not self.precedes(first):
+            count = f"SELECT COUNT(*) FROM {structure.table.sql}"  # noqa: S608
+            yield (
+                f"{escape_and_truncate(str(structure.table))} has no key, so its rows do not show whether the backup "
+                "already lacked some of the identical rows that the unwanted transactions deleted. Check the result of "
+                f"{count}, or name the backup with --backup"
+            )
+
+    def _find_cascading_parents(
+        self, touched: UnwantedRowChangeCollector, present: set[QualifiedTableName]
+    ) -> dict[QualifiedTableName, QualifiedTableName]:
+        """Find the parent tables from which a later DELETE could cascade to recovered rows that cannot be verified. Map
+        each such parent to an affected child table.
+
+        Rows cannot be verified if the skipped transactions had removed them without row events: by a cascade, a
+        TRUNCATE or a DROP.
+        """
+        children = {key.child_table for key in touched.orphaned if key.on_delete_rule} - touched.structures.keys()
+        for _, statement in touched.removals:
+            children.update(filter(statement.may_change_table, present))
+        keys = [key for key in self.target.list_foreign_keys() if key.on_delete_rule and key not in touched.orphaned]
+        found: dict[QualifiedTableName, QualifiedTableName] = {}
+        below = {child: child for child in children & present}
+        while below := {
+            key.parent_table: below[key.child_table]
+            for key in keys
+            if key.child_table in below and key.parent_table not in found
+        }:
+            found |= below
+        return found
+
+
+class _RenamedTableResolver:
+    """Finds the table on the recovered server that corresponds to a row event of the unwanted transactions `found`,
+    following later renames.
+    """
+
+    def __init__(
+        self,
+        target: RestoredServer,
+        found: Sequence[BinlogSearchResult],
+        timeline: DdlTimeline,
+        wanted: Callable[[QualifiedTableName], bool],
+    ) -> None:
+        self._timeline = timeline
+        self._wanted = wanted
+        self._shape_of = cache(target.read_table_structure)
+        self._present = cache(target.list_user_tables)
+        self._columns: dict[QualifiedTableName, Sequence[ColumnDefinition]] = {}
+        self._decoders = RowDecoderCache(self._columns, timeline, is_mariadb=target.dialect.is_mariadb)
+        self._found = {hit["gtid"]: hit for hit in found}
+
+    def find_table_and_decoder(
+        self, gtid: str, logged: QualifiedTableName, table_map: bytes
+    ) -> tuple[TableStructure, TableRowLiteralDecoder] | None:
+        """For a row event that the transaction `gtid` logged for the table `logged`, return that table's current
+        definition on the recovered server, and a decoder for the event.
+
+        Return None if the table was dropped or is not being recovered. Raises NotReproducibleInSqlError.
+        """
+        point = self._timeline.count_ddl_before_transaction(self._found[gtid], self._timeline.start)
+        table = self._timeline.current_table_name(logged, point)
+        if table is None or not self._wanted(table):
+            return None
+        if (structure := self._shape_of(table)) is None:
+            if table in self._present():
+                raise NotReproducibleInSqlError(
+                    "the binlog does not show all changes of this kind of table, for example of a MEMORY table"
+                )
+            return None
+        self._columns[table] = structure.columns
+        return structure, self._decoders.decoder_for_table_map(table, table_map, point)
+
+
+def _was_table_swapped_in_by_rename(timeline: DdlTimeline, table: QualifiedTableName) -> bool:
+    """Tell whether `table` took over another table's name after the first skipped transaction, as the copy made by an
+    online schema change does.
+    """
+    start = timeline.start
+    if former := timeline.former_table_name(table, start):
+        history = timeline.schema_history(former, start)
+        if history.shadow_table_names or former == table:
+            return bool(history.shadow_table_names)
+    return timeline.tables.get_table_name_at(table, start, start) is not None
+
+
+def _list_emptied_tables(
+    target: RestoredServer, statement: ParsedBinlogStatement, wanted: Callable[[QualifiedTableName], bool]
+) -> list[str]:
+    """List the tables named in a TRUNCATE or DROP `statement` that are empty or missing on the recovered server. Such
+    tables suggest that the unwanted statement was applied after all.
+    """
+    named, present = list(filter(wanted, statement.tables)), target.list_user_tables_and_sequences()
+    if statement.verb == "TRUNCATE":
+        present.difference_update(
+            target.list_empty_tables([each for each in present if any(map(each.may_be_same_table, named))])
+        )
+    gone = [str(table) for table in named if not any(map(table.may_be_same_table, present))]
+    return [] if "EXISTS" in statement.modifier_keywords and len(gone) < len(named) else gone

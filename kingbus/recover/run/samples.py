@@ -1,0 +1,262 @@
+"""Compares a sample of a restored server's rows with the binlog, to check that the server's data matches its GTID set.
+
+A row that merely differs proves little, because a source may write with binary logging disabled. Only a row that
+matches the binlog at another position shows that the GTID set is wrong.
+"""
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import dropwhile, groupby
+from typing import Final
+
+from kingbus.base.api_types import RecoveryPlanData
+from kingbus.base.texts import escape_and_truncate, format_count_with_noun
+from kingbus.mysql.binlog.gtid import GtidSet, iter_gtid_strings
+from kingbus.mysql.rows.exact_rows import SqlLiteralRowImage
+from kingbus.mysql.statements.statement import QualifiedTableName
+from kingbus.recover.mistakes.history import StoredBinlogApiClient
+from kingbus.recover.mistakes.log.found import BinlogSearchResult
+from kingbus.recover.mistakes.lookups import RestoredServerRowLookup, RowBeforeAndAfter
+from kingbus.recover.mistakes.table_structures import TableStructure
+from kingbus.recover.plan.plan import find_missing_gtids, parse_single_gtid
+from kingbus.recover.run.logged_rows import (
+    BinlogRowSampler,
+    ExpectedRowState,
+    is_row_presence_provable,
+    row_lookup_column_values,
+    table_structure_with_lookup_key,
+)
+from kingbus.recover.run.target import RestoredServer
+from kingbus.recover.search.question import SEARCH_RESULTS_MAX, transactions
+
+SAMPLED_TRANSACTIONS_MAX: Final = 500
+SAMPLED_BINLOG_BYTES_MAX: Final = 1 << 20
+"""How many bytes of binlog are read on each side of a restored server's GTID position, to collect sample rows for
+checking the server's data.
+"""
+SAMPLED_KEYLESS_TABLE_SIZE_ROWS_MAX: Final = 50_000
+"""A table without a unique key is included in the spot check of a restored server only if it has at most this many
+rows, because each lookup scans the table.
+"""
+_EXAMINED_MISMATCHES_MAX: Final = 50
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RowSampleResult:
+    """The result of comparing sample rows of a restored server with the binlog: how many rows and tables were compared,
+    and how many of those rows differ.
+    """
+
+    compared_row_count: int = 0
+    compared_table_count: int = 0
+    rows_from_executed_gtids: int = 0
+    """How many of the sample rows that were compared with the restored server were taken from transactions in the
+    server's executed GTID set.
+    """
+    differ: int = 0
+    example_difference: str = ""
+    is_gtid_set_wrong: bool = False
+    """Whether the rows show that the server's GTID set is wrong: the server lacks the last change in its set, or has a
+    change from a later transaction.
+    """
+    first_unapplied_transaction: BinlogSearchResult | None = None
+    """The first transaction beyond the server's GTID set that the server has provably not applied, judging by a row
+    with a unique key.
+    """
+
+    def __str__(self) -> str:
+        return (
+            f"{format_count_with_noun(self.compared_row_count, 'row')} of "
+            f"{format_count_with_noun(self.compared_table_count, 'table')}"
+        )
+
+    @property
+    def difference_summary(self) -> str:
+        return (
+            f"{self.differ:,} of {self.compared_row_count:,} compared rows "
+            f"differ from the log: {self.example_difference}"
+        )
+
+
+def _find_newest_transactions(history: StoredBinlogApiClient, gtids: GtidSet) -> tuple[list[BinlogSearchResult], bool]:
+    """Find the newest `SAMPLED_TRANSACTIONS_MAX` transactions of the GTID set `gtids`, in binlog order. Also return
+    whether some of them fall into a range for which the relay has no binlog files.
+    """
+    ends = GtidSet()
+    for uuid, tag, first, last in gtids.runs():
+        ends.add(uuid, tag, max(first, last - SAMPLED_TRANSACTIONS_MAX + 1), last)
+    if ends.count() >= SEARCH_RESULTS_MAX:
+        return [], False
+    found, has_gap = history.find_oldest_in_gtid_set(ends, limit=SEARCH_RESULTS_MAX)
+    return found[-SAMPLED_TRANSACTIONS_MAX:], has_gap
+
+
+def _make_row_sampler(target: RestoredServer, wanted: Callable[[QualifiedTableName], bool]) -> BinlogRowSampler:
+    """Create a binlog reader that samples row images of the `wanted` tables, for comparison with the restored server.
+    Large tables without a unique key are omitted.
+    """
+
+    def shape_of(table: QualifiedTableName) -> TableStructure | None:
+        found = target.read_table_structure(table) if wanted(table) else None
+        structure = None if found is None else table_structure_with_lookup_key(found)
+        is_cheap = structure and (
+            structure.key_index_name or target.has_at_most_rows(table, SAMPLED_KEYLESS_TABLE_SIZE_ROWS_MAX)
+        )
+        return structure if is_cheap else None
+
+    return BinlogRowSampler(shape_of, is_mariadb=target.dialect.is_mariadb)
+
+
+def _can_row_indicate_binlog_position(target: RestoredServer, row: ExpectedRowState) -> bool:
+    """Tell whether a sampled row can show which binlog position the restored server as a whole is at.
+
+    A row of a non-transactional table cannot: a backup copies MyISAM tables at a different moment than the rest, and
+    CLONE does not copy them at all.
+    """
+    return row.table_structure.table not in target.without_transactions
+
+
+def find_provably_unapplied_gtids(
+    history: StoredBinlogApiClient, target: RestoredServer, holes: GtidSet, upto: GtidSet
+) -> GtidSet:
+    """Of the transactions `holes`, which are missing from a restored server's GTID set, return those whose changes are
+    provably absent from its data too.
+
+    `upto` is the server's GTID set including `holes`. The proof is a row that the transaction changed, and that still
+    has its earlier values on the server although the binlog never restores them.
+    """
+    found, has_gap = _find_newest_transactions(history, upto)
+    found = list(dropwhile(lambda hit: not holes.contains(parse_single_gtid(hit["gtid"])), found))
+    if has_gap or len(_newest_within_byte_limit(found)) < len(found):
+        return GtidSet()
+    logged = _make_row_sampler(target, lambda _: True)
+    logged.is_later = True
+    history.stream_transactions(found, logged)
+    shown = GtidSet()
+    for row in filter(logged.are_later_changes_known, filter(is_row_presence_provable, logged)):
+        changes = transactions(",".join(row.later_change_gtids))
+        if (
+            row.table_structure.key_index_name
+            and _can_row_indicate_binlog_position(target, row)
+            and holes.contains(changes)
+        ):
+            if shown.contains(changes) or _matches_other_row_version(target, row):
+                continue
+            if all(_match_row_images_on_server(target, [(row, row.expected_row_image)])):
+                shown.update(changes)
+    return shown
+
+
+def compare_sample_with_binlog(
+    history: StoredBinlogApiClient,
+    target: RestoredServer,
+    plan: RecoveryPlanData,
+    at: GtidSet,
+    wanted: Callable[[QualifiedTableName], bool],
+) -> RowSampleResult:
+    """Check a restored server against its GTID set `at`, by comparing sample rows of the `wanted` tables with the row
+    events just before and after that position. Nothing is changed.
+    """
+    logged = _make_row_sampler(target, wanted)
+    for left_out in plan["left_out_at"].values():
+        logged.unsure.update(iter_gtid_strings(GtidSet.parse(left_out)))
+    end = GtidSet.parse(plan["end"])
+    received = history.fetch_received_gtids().subtract(GtidSet.parse(plan["given_up"]))
+    ahead = find_missing_gtids(at, received)
+    earlier, has_gap = _find_newest_transactions(history, received.subtract(ahead))
+    history.stream_transactions([] if has_gap else _newest_within_byte_limit(earlier), logged)
+    later, has_gap = history.find_oldest_in_gtid_set(ahead, limit=SAMPLED_TRANSACTIONS_MAX)
+    # If the relay lacks some later binlog files, sample only the transactions up to the recovery's target. The recovery
+    # plan has already confirmed that those are all available.
+    if has_gap:
+        later = [hit for hit in later if not find_missing_gtids(end, parse_single_gtid(hit["gtid"]))]
+    logged.is_later, logged.unsure = True, set()
+    history.stream_transactions(_oldest_within_byte_limit(later), logged)
+    return _compare_sample_with_server(target, logged, end, later)
+
+
+def _newest_within_byte_limit(found: Sequence[BinlogSearchResult]) -> Sequence[BinlogSearchResult]:
+    size = 0
+    for at in reversed(range(len(found))):
+        size += found[at]["size"]
+        if size > SAMPLED_BINLOG_BYTES_MAX:
+            return found[at + 1 :]
+    return found
+
+
+def _oldest_within_byte_limit(found: Sequence[BinlogSearchResult]) -> list[BinlogSearchResult]:
+    """Return the oldest of the transactions `found` that fit into `SAMPLED_BINLOG_BYTES_MAX` bytes, cutting the last
+    one short if necessary. That is enough to sample rows from.
+    """
+    parts: list[BinlogSearchResult] = []
+    room = SAMPLED_BINLOG_BYTES_MAX
+    for hit in found:
+        if room > 0:
+            parts.append({**hit, "size": min(hit["size"], room)})
+            room -= hit["size"]
+    return parts
+
+
+def _compare_sample_with_server(
+    target: RestoredServer, logged: BinlogRowSampler, end: GtidSet, later: Sequence[BinlogSearchResult]
+) -> RowSampleResult:
+    rows = list(filter(is_row_presence_provable, logged))
+    answers = _match_row_images_on_server(target, [(row, row.expected_row_image) for row in rows])
+    wrong = [row for row, is_right in zip(rows, answers, strict=True) if not is_right]
+    keyed = (
+        row for row in logged if row.table_structure.key_index_name and _can_row_indicate_binlog_position(target, row)
+    )
+    newest = max(
+        (row for row in keyed if row.change_sequence_number), key=lambda row: row.change_sequence_number, default=None
+    )
+    telling = [
+        row
+        for row in wrong
+        if _can_row_indicate_binlog_position(target, row)
+        and (
+            row is newest
+            or (row.is_from_later_transaction and not find_missing_gtids(end, parse_single_gtid(row.gtid)))
+        )
+    ]
+    moved = next((row for row in telling[-_EXAMINED_MISMATCHES_MAX:] if _matches_other_row_version(target, row)), None)
+    unapplied = {row.gtid for row in rows if row.is_from_later_transaction and row.table_structure.key_index_name}
+    return RowSampleResult(
+        first_unapplied_transaction=None if wrong else next((it for it in later if it["gtid"] in unapplied), None),
+        compared_row_count=len({(row.table_structure.table, row.key) for row in rows}),
+        compared_table_count=len({row.table_structure.table for row in rows}),
+        rows_from_executed_gtids=sum(not row.is_from_later_transaction for row in rows),
+        differ=len({(row.table_structure.table, row.key) for row in wrong}),
+        example_difference=_describe_row_difference(moved or wrong[0], is_moved=moved is not None) if wrong else "",
+        is_gtid_set_wrong=moved is not None,
+    )
+
+
+def _match_row_images_on_server(
+    target: RestoredServer, images: Sequence[tuple[ExpectedRowState, SqlLiteralRowImage]]
+) -> Iterator[bool]:
+    """Yield for each pair of a sampled row and a row image whether the restored server has that row with exactly those
+    values. An empty image matches if the row does not exist on the server.
+    """
+    for structure, group in groupby(images, lambda each: each[0].table_structure):
+        lookup = RestoredServerRowLookup(
+            target.query_with_long_timeout, structure if structure.key_index_name else replace(structure, key=())
+        )
+        rows = [(RowBeforeAndAfter(row_lookup_column_values(row, image), [], 1), bool(image)) for row, image in group]
+        missing = {id(row) for row in lookup.find_unrestored_rows(row for row, _ in rows)}
+        yield from (exists != (id(row) in missing) for row, exists in rows)
+
+
+def _matches_other_row_version(target: RestoredServer, row: ExpectedRowState) -> bool:
+    return any(_match_row_images_on_server(target, [(row, image) for image in row.other_versions]))
+
+
+def _describe_row_difference(row: ExpectedRowState, *, is_moved: bool) -> str:
+    if is_moved:
+        how = "already has the change of" if row.is_from_later_transaction else "lacks the change of"
+        how = f"{how} {row.gtid}"
+    else:
+        how = f"is not as {row.gtid} {'found' if row.is_from_later_transaction else 'left'} it"
+    return (
+        f"the row {escape_and_truncate(', '.join(row.key), 100)} of "
+        f"{escape_and_truncate(str(row.table_structure.table))} {how}"
+    )

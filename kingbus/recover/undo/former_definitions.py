@@ -1,0 +1,171 @@
+"""Refuses an undo if old row events cannot be decoded reliably, because a later ALTER TABLE changed a column and the
+binlog lacks its former signedness, character set or ENUM members.
+
+The undo is still allowed if the server proves that the ALTER TABLE did not rebuild the table, because only a rebuild
+changes stored values. For example, appending ENUM members needs no rebuild, but reordering them does.
+"""
+
+from collections.abc import Collection, Iterator
+from itertools import chain
+
+from kingbus.base.errors import KingbusError
+from kingbus.mysql.statements.alterations import analyze_ddl_effects
+from kingbus.mysql.statements.schema_changes import REDEFINED, list_schema_changes
+from kingbus.mysql.statements.statement import QualifiedTableName
+from kingbus.mysql.statements.table_history import trace_column_changes
+from kingbus.recover.mistakes.columns.ambiguous_values import value_depends_on_unknown_type
+from kingbus.recover.mistakes.errors import UndoRefusedError
+from kingbus.recover.mistakes.log.changes import row_changes_of_event
+from kingbus.recover.mistakes.log.decoders import RowDecoderCache
+from kingbus.recover.mistakes.log.later_log import LaterChangeCollector
+from kingbus.recover.mistakes.log.mistakes import UnwantedTransactions
+from kingbus.recover.mistakes.log.spools import group_by_table_map
+from kingbus.recover.mistakes.log.timeline import DdlTimeline
+from kingbus.recover.mistakes.table_structures import TableStructure
+from kingbus.recover.undo.session import Session
+
+
+def check_altered_columns_decodable(
+    session: Session,
+    structure: TableStructure,
+    mistake: UnwantedTransactions,
+    later: LaterChangeCollector,
+    decoders: RowDecoderCache,
+) -> None:
+    """Raise UndoRefusedError if a value that the undo must write or search for cannot be decoded reliably, because the
+    column was altered since and the binlog lacks its former definition, such as its signedness.
+    """
+    table, in_place = structure.table, dict[int, bool]()
+    for runs in (
+        group_by_table_map(mistake.iter_row_event_groups(table))
+        if mistake.schema_history(table).changes_columns
+        else ()
+    ):
+        decoder = decoders.decoder_for_table_map(table, runs[0].table_map_event, runs[0].ddl_position)
+        for unknown in decoder.unknown_definitions:
+            if (point := unknown.first_altering_step.history_position) not in in_place:
+                in_place[point] = _alter_kept_stored_values(session, structure, mistake, later, point)
+        if not (
+            doubts := [
+                it for it in decoder.unknown_definitions if not in_place[it.first_altering_step.history_position]
+            ]
+        ):
+            continue
+        events = decoder.decode_row_events([event for run in runs for event in run.events])
+        for before, after in chain.from_iterable(map(row_changes_of_event, events)):
+            for unknown in doubts:
+                former, left = (image[unknown.current_column_index] if image else "" for image in (before, after))
+                finds_row = not structure.key or unknown.assumed_old_definition.name.lower() in structure.key
+                needed = (former, left) if finds_row else (former,) if former != left else ()
+                if any(value_depends_on_unknown_type(unknown, value) for value in needed):
+                    hint = "binlog_row_metadata=FULL prevents this for future changes"
+                    if not session.read_grants().has_privilege("PROCESS"):
+                        hint += "; with the PROCESS privilege, InnoDB may show that no value changed"
+                    raise UndoRefusedError(unknown.refusal_message, hint=hint)
+
+
+def find_unconverted_columns(
+    session: Session, timeline: DdlTimeline, schemas: Collection[str]
+) -> Iterator[tuple[QualifiedTableName, str]]:
+    """Yield the columns that were redefined since the mistake, provably without a rebuild."""
+    kept: dict[tuple[QualifiedTableName, str], bool] = {}
+    for point, ddl in enumerate(timeline.ddl[timeline.start :], timeline.start):
+        for it in list_schema_changes(timeline.tables, point, ddl.parsed_statement, point):
+            if it.verb == REDEFINED and it.table.schema in schemas:
+                kept[it.table, it.column] = (
+                    kept.get((it.table, it.column), True)
+                    and it.table in ddl.parsed_statement.tables
+                    and (
+                        analyze_ddl_effects(ddl.parsed_statement).uses_in_place_algorithm
+                        or _table_id_predates_ddl(session, it.table, timeline, point)
+                        or _update_time_predates_ddl(session, it.table, timeline, point, is_untouched=False)
+                    )
+                )
+    return (column for column, is_kept in kept.items() if is_kept)
+
+
+def _alter_kept_stored_values(
+    session: Session, structure: TableStructure, mistake: UnwantedTransactions, later: LaterChangeCollector, point: int
+) -> bool:
+    """Tell whether the server proves that the table was not rewritten by the DDL statement with index `point`, or by
+    any later statement.
+
+    An ALTER TABLE that does not rewrite the table cannot have changed its stored values.
+    """
+    table, history = structure.table, mistake.schema_history(structure.table)
+    if _table_id_predates_ddl(session, table, mistake.timeline, point):
+        return True
+    # The table counts as unwritten since the ALTER TABLE only if, among other conditions, no column was added, dropped
+    # or moved. For such a change MariaDB writes a hidden metadata row, which advances the table's UPDATE_TIME.
+    columns = trace_column_changes(step for step in history.steps if step.history_position >= point)
+    is_untouched = (
+        later.is_whole
+        and table not in later.unread
+        and not history.shadow_table_names
+        and not any(key.may_change_child_rows for key in structure.foreign_keys_to_parents)
+        and all(each.old_name and not each.moved_or_dropped_by for each in columns)
+        and all(
+            run.ddl_position <= point
+            for run in chain(mistake.iter_row_event_groups(table), later.iter_row_event_groups(table))
+        )
+    )
+    return _update_time_predates_ddl(session, table, mistake.timeline, point, is_untouched=is_untouched)
+
+
+def _table_id_predates_ddl(session: Session, table: QualifiedTableName, timeline: DdlTimeline, point: int) -> bool:
+    """Tell whether InnoDB's table IDs prove that the ALTER TABLE at index `point` of `timeline` did not rebuild
+    `table`.
+
+    A rebuilt table gets a new, higher ID. So the proof is another table that has a higher ID but is older than the
+    statement. The IDs survive writes and restarts, but reading them requires the PROCESS privilege.
+    """
+    view = "innodb_tables" if session.is_mysql_8 else "innodb_sys_tables"
+    try:
+        ids = dict(
+            session.query_rows(
+                "SELECT SUBSTRING_INDEX(name, '#', 1), MIN(table_id)"  # noqa: S608 - constants
+                f" FROM information_schema.{view} WHERE name LIKE %s GROUP BY 1",
+                (f"{table.schema}/%",),
+            )
+        )
+    except KingbusError:
+        return False
+    if timeline.unseen or (own := ids.get(f"{table.schema}/{table.name}")) is None:
+        return False
+    start = timeline.ddl[point].query_event_header.timestamp
+    older = session.query_rows(
+        "SELECT table_name FROM information_schema.tables"
+        " WHERE table_schema = %s AND UNIX_TIMESTAMP(create_time) <= %s",
+        (table.schema, start),
+    )
+    # An older table with a higher InnoDB ID is proof only if no recent DDL may have given that table a new ID. Its
+    # creation time cannot show this, because the time has only whole seconds and TRUNCATE does not change it. So
+    # collect the recent DDL statements.
+    since = [it.parsed_statement for at, it in enumerate(timeline.ddl) if at >= point or it.end_timestamp > start]
+    return any(
+        not any(each.may_change_table(QualifiedTableName(table.schema, name)) for each in since)
+        for (name,) in older
+        if ids.get(f"{table.schema}/{name}", 0) > own
+    )
+
+
+def _update_time_predates_ddl(
+    session: Session, table: QualifiedTableName, timeline: DdlTimeline, point: int, *, is_untouched: bool
+) -> bool:
+    """Tell whether the table's UPDATE_TIME is older than the ALTER TABLE at index `point` of `timeline`. That proves
+    that the statement did not rebuild the table, because a rebuild resets UPDATE_TIME.
+
+    If nothing has written to the table since (`is_untouched`), a time in the same second counts too, except on MySQL
+    5.7, where the rebuild itself sets UPDATE_TIME.
+    """
+    header = timeline.ddl[point].query_event_header
+    if session.is_mysql_8:
+        session.run("SET information_schema_stats_expiry = 0")
+    end = header.timestamp + (1 if is_untouched and (session.is_mysql_8 or session.is_mariadb) else 0)
+    return bool(
+        session.query_rows(
+            "SELECT 1 FROM information_schema.tables WHERE table_schema = %s AND table_name = %s"
+            " AND engine = 'InnoDB' AND UNIX_TIMESTAMP(update_time) < %s AND @@server_id = %s",
+            (table.schema, table.name, end, header.server_id),
+        )
+    )

@@ -1,0 +1,104 @@
+"""Checks whether a server lacks transactions of the relay, and whether it can still get them."""
+
+from typing import Final
+
+from kingbus.base.gtid_texts import split_into_arguments
+from kingbus.base.problems import Effect
+from kingbus.base.texts import quote_shell_word
+from kingbus.relay.source.choice.differences import is_source_safe_without_gtids
+from kingbus.relay.source.choice.rules.case import CandidateSourceServer, SourceRuleExplanation
+from kingbus.relay.source.choice.rules.remedies import advise_takeover_gap, get_rebuild_effect, seed_command
+
+_ATTACH_REPLICA_COMMAND: Final = "kingbus replica sql --user USER"
+
+
+def check_unrecoverable_gtids(case: CandidateSourceServer) -> SourceRuleExplanation | None:
+    if (
+        case.lost
+        or not case.missing_gtids
+        or not (case.appears_promoted or case.has_passed_missing_gtids)
+        or case.is_group_or_galera_member
+    ):
+        return None
+    if not (case.has_sets and is_source_safe_without_gtids(case.info, case.missing_gtids)):
+        return None
+    is_open = case.info.replication == "unseen" and not (case.own_unrelayed_gtids or case.has_passed_missing_gtids)
+    if is_open and case.context.is_failover:
+        # Do not reject the failover target yet. The relay's user cannot see its replica status, so its replication may
+        # merely be stopped, and the operator may wait for it to catch up.
+        return None
+    effect = _get_catch_up_effect(case)
+    if case.has_passed_missing_gtids:
+        way, effect = "has all that came later, so it will not get them. Choose another server.", Effect.NONE
+    elif obstacle := _explain_why_cannot_catch_up(case):
+        way = f"does not replicate, so it will not get them. {obstacle}"
+    elif case.is_managed:
+        way = "does not replicate, so it will not get them. Choose another server, if one has them."
+    else:
+        way = (
+            "does not replicate, so it will not get them. Let it replicate them from the relay "
+            f"(`{_ATTACH_REPLICA_COMMAND}`), and detach it again.{_semi_sync_off_advice(case)}"
+        )
+    way += f" {advise_takeover_gap(case)}."
+    if case.sets.empty_transactions_fill_gaps and not case.is_managed:
+        way += " To rebuild the replicas instead, commit empty transactions with these GTIDs there."
+    return SourceRuleExplanation(
+        f"the relay has transactions that the source lacks: {case.missing_gtids}",
+        f"{case.address} {way} Or see what these transactions changed, and keep the changes only "
+        f"on the replicas: `kingbus source give-up {split_into_arguments(case.missing_gtids)}`",
+        effect=effect,
+    )
+
+
+def check_lagging_behind_relay(case: CandidateSourceServer) -> SourceRuleExplanation | None:
+    if case.lost or not case.missing_gtids:
+        return None
+    hint = ""
+    if not (case.report.replicates_from_relay or case.is_group_or_galera_member):
+        hint = f"Unless it only lags, let it replicate them from the relay (`{_ATTACH_REPLICA_COMMAND}`)."
+        if case.is_managed:
+            hint = "If it only lags, wait until it has them."
+        hint = _explain_why_cannot_catch_up(case) or hint + _semi_sync_off_advice(case)
+        if case.has_sets and is_source_safe_without_gtids(case.info, case.missing_gtids):
+            missing = split_into_arguments(case.missing_gtids)
+            hint += f" Or see what they changed, and do without: kingbus source give-up {missing}"
+    return SourceRuleExplanation(
+        f"the relay has transactions that the source lacks: {case.missing_gtids}",
+        hint,
+        effect=_get_catch_up_effect(case) if hint else None,
+    )
+
+
+def _get_catch_up_effect(case: CandidateSourceServer) -> Effect:
+    """Return the effect of the advice for a server that lacks transactions of the relay."""
+    if _explain_why_cannot_catch_up(case):
+        return get_rebuild_effect(case) if case.missing_gtids.intersect(case.known.purged) else Effect.NONE
+    return Effect.CHANGES_ROLE if _semi_sync_off_advice(case) else Effect.NONE
+
+
+def _explain_why_cannot_catch_up(case: CandidateSourceServer) -> str:
+    """Return why the server cannot get its missing transactions by replicating from the relay, or "" if it can."""
+    if gone := case.missing_gtids.intersect(case.known.purged):
+        rebuild = f"rebuild it from a replica (`{seed_command(case)}`), or " if case.may_be_rebuilt else ""
+        return (
+            f"The relay's log does not have {gone}. Unless the server gets these transactions from another server or "
+            f"from the archive, {rebuild}choose another server (`kingbus source candidates`)."
+        )
+    had = case.known.executed.union(case.known.gtids_before_newest_file).union(case.known.accepted_errant_gtids)
+    if more := case.sets.find_gtids_lost_by_catch_up(case.missing_gtids, had):
+        return (
+            f"The server has other transactions in their place, {case.sets.format_gtids_for_message(more)}, which no "
+            "replica would get if the server applied the missing ones now. Choose another server "
+            "(`kingbus source candidates`)."
+        )
+    return ""
+
+
+def _semi_sync_off_advice(case: CandidateSourceServer) -> str:
+    """Return the advice to switch semi-sync off while a promoted server catches up, or "" if that is not needed.
+
+    Otherwise the server's applier would wait for the relay, while the relay waits for the server.
+    """
+    is_hindered = case.known.config.semi_sync and not case.info.read_only
+    off = f"kingbus source semi-sync off {quote_shell_word(case.address)} --as USER"
+    return f" Switch semi-sync off there until the server has the missing transactions: `{off}`." if is_hindered else ""

@@ -1,0 +1,54 @@
+"""The routes with which `kingbus setup` tells the current folder of a site from an outdated copy."""
+
+from kingbus.admin.api import replies, schema
+from kingbus.admin.api.errors import ConflictError
+from kingbus.admin.common.catch_up import catch_up
+from kingbus.admin.common.operation import LeaderRoute, Route
+from kingbus.admin.common.proposals import propose
+from kingbus.base.pb.command_pb2 import Command, SiteRevision
+from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.site_revision import may_record_site_revision
+
+
+class SiteRevisionOperations:
+    TAG = "members"
+
+    def __init__(self, *, node: RaftDriver, relays: RelayStateMachine) -> None:
+        self._node = node
+        self._relays = relays
+
+    @property
+    def _recorded(self) -> SiteRevision:
+        return self._relays.state.site_revision or SiteRevision()
+
+    @Route(
+        "GET",
+        "/site",
+        role=AdminApiRole.ADMIN,
+        summary="Show the recorded revision of the site's folder",
+        error_statuses=(503,),
+    )
+    async def site_revision(self) -> replies.SiteData:
+        await catch_up(self._node)
+        return replies.SiteData(revision=self._recorded.revision, is_applied=self._recorded.is_applied)
+
+    @LeaderRoute(
+        "PUT",
+        "/site",
+        role=AdminApiRole.ADMIN,
+        summary="Record a revision of the site's folder",
+        description="Refused with 409 unless the recorded revision is 0, `based_on` or `revision`.",
+    )
+    async def record_site_revision(self, request: schema.RecordSite) -> str:
+        wanted = SiteRevision(revision=request.revision, based_on=request.based_on, is_applied=request.is_applied)
+        if may_record_site_revision(self._relays.state, wanted):
+            await propose(self._node, self._relays.state, Command(site_revision=wanted))
+        # Another request may have come first in the log.
+        if self._recorded.revision != wanted.revision:
+            raise ConflictError(
+                "this copy of the site's folder is outdated: the site has been changed from another copy",
+                hint="use the folder with which `kingbus setup apply` ran last",
+            )
+        return ""

@@ -1,0 +1,86 @@
+"""Finds the reasons for which a site cannot get its new secrets now. No I/O."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from kingbus.base.api_types import FailoverReadinessData
+from kingbus.failover.placement.move import discards_relay_log
+from kingbus.failover.shared import statements
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.servers.facts import DatabaseServerFacts
+from kingbus.mysql.servers.privileges import PrivilegeRequirement
+from kingbus.mysql.servers.replica_status import ReplicaStatus
+from kingbus.setup.folder.site import SetupError, Site
+from kingbus.setup.install.machine import DISABLE_COMMAND
+from kingbus.setup.running import accounts
+from kingbus.setup.running.nodes import NotYetError
+from kingbus.setup.running.state import ServerState
+
+_PRIVILEGES: Final = PrivilegeRequirement(
+    task_description="replace the passwords",
+    both=("CREATE USER", "SELECT", "PROCESS"),
+    mysql=("SYSTEM_USER", "CONNECTION_ADMIN", "SYSTEM_VARIABLES_ADMIN", "REPLICATION_SLAVE_ADMIN"),
+    mariadb=("CONNECTION ADMIN", "BINLOG ADMIN", "READ_ONLY ADMIN", "REPLICATION SLAVE ADMIN"),
+)
+
+
+def require_changeable_accounts(site: Site, server: ServerState) -> None:
+    facts = server.facts
+    needed = {*_PRIVILEGES.privilege_names_for(facts.dialect), *accounts.relay_privileges(facts.dialect)}
+    lacked = sorted(name for name in needed if not facts.grants.has_privilege(name))
+    if lacked := lacked + ([] if server.survey.may_grant else ["GRANT OPTION"]):
+        raise SetupError(
+            f"{facts.grants.account} cannot change the passwords at {facts.address}, because it lacks "
+            + ", ".join(lacked),
+            hint="give --as an administrator who has these privileges on *.*",
+        )
+    for account in (site.relay, site.guard):
+        if unmet := accounts.find_unmet_policy(account, server.password_policy):
+            settings = "; ".join(f"SET GLOBAL {name} = {has}" for name, has in unmet.items())
+            raise SetupError(
+                f"the password policy of {facts.address} refuses the new password of {account.name}",
+                hint=f"until the passwords are changed, relax it there: {settings}",
+            )
+    if facts.backup_lock:
+        raise NotYetError(
+            f"no password can change at {facts.address}, where a session holds {facts.backup_lock}",
+            hint="repeat this command after the backup",
+        )
+    if statements.is_super_read_only(facts) and facts.runs_events and server.survey.inspection.enabled_events:
+        raise SetupError(
+            f"{facts.address} has enabled events, which could write while super_read_only is lifted for the passwords",
+            hint="run there: SET GLOBAL event_scheduler = OFF",
+        )
+
+
+def require_restartable(facts: DatabaseServerFacts, links: Sequence[ReplicaStatus], purged: GtidSet) -> None:
+    """Refuse if another login would make one of these channels hang, or cost it transactions."""
+    if not any(discards_relay_log(facts, link) for link in links):
+        return
+    if facts.is_applier_blocked:
+        raise NotYetError(
+            f"replication at {facts.address} waits for a lock, so it cannot be stopped for a new password",
+            hint="repeat this command once that lock is released",
+        )
+    if facts.missing_gtids(purged):
+        raise SetupError(
+            f"a new password would discard the relay log of {facts.address}, and the relay has purged a part of that",
+            hint="repeat this command once that server has caught up",
+        )
+
+
+def list_outdated_guards(site: Site, failover: FailoverReadinessData | None, machines: int) -> list[str]:
+    """List the guards without the new logins. Refuse unless each of the `machines` has one with them anyway."""
+    if not failover:
+        return []
+    if why := failover.get("guards_unknown"):
+        raise NotYetError(f"it is unknown whether the guards have the new logins: {why}", hint="kingbus status")
+    revisions = failover["secrets_revisions"]
+    outdated = [name for name in failover["guards"] if revisions.get(name) != site.secrets_revision]
+    if outdated and len(failover["guards"]) - len(outdated) < machines:
+        raise NotYetError(
+            f"these guards do not have the new logins: {', '.join(outdated)}",
+            hint="install the new bundles on their machines, or if that is done, run there: "
+            f"sudo systemctl restart kingbus-guard. On a retired machine: sudo {DISABLE_COMMAND}",
+        )
+    return outdated
