@@ -5,7 +5,7 @@ every code. This module is at the top level because every package reports proble
 docs/reference/findings.md are all derived from the rows.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Flag, StrEnum, auto
 from typing import Any, Final, Literal, NamedTuple, Self, TypeAlias
@@ -1299,3 +1299,11 @@ class ProblemCode(StrEnum):
         breaks_functionality=True,
     )
     # fmt: on
+
+
+PROBLEM_KINDS_BY_CODE: Final[Mapping[str, ProblemKind]] = {code.value: code.kind for code in ProblemCode}
+
+
+def get_problem_kind(code: str) -> ProblemKind:
+    """Return the row of `code`. A code that this release does not know gets that of a warning without traits."""
+    return PROBLEM_KINDS_BY_CODE.get(code, ProblemCode.MEMBER_WARNS.kind)

@@ -8,10 +8,9 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.admin.status.examiner import ClusterHealthChecker
 from kingbus.base import metrics
-from kingbus.base.problems import ProblemCode
+from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, ProblemCode
 from kingbus.failover.node.site_gauge import export_status_summary_metrics
 
 SCRAPE_WAIT_SECONDS_MAX: Final = 0.25

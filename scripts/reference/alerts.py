@@ -6,8 +6,7 @@ from typing import Any
 
 import yaml
 
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE
-from kingbus.base.problems import NODE_NOT_READY_ALERT, SEMI_SYNC_OFF_ADVICE, PrometheusAlertRule
+from kingbus.base.problems import NODE_NOT_READY_ALERT, PROBLEM_KINDS_BY_CODE, SEMI_SYNC_OFF_ADVICE, PrometheusAlertRule
 
 HEAD = """\
 # Alert rules for Prometheus. They expect a scrape job whose name begins with `kingbus`, one for

@@ -1,7 +1,6 @@
 """The tables of problems and alerts in findings.md; the rest of that page is written by hand."""
 
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE
-from kingbus.base.problems import ProblemKind
+from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, ProblemKind
 from scripts.reference import alerts
 from scripts.reference.markdown import code, line, table, with_generated
 

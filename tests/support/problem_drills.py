@@ -14,8 +14,7 @@ from typing import Any
 import httpx
 import pytest
 
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE
-from kingbus.base.problems import PrometheusAlertRule
+from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, PrometheusAlertRule
 from tests.support import installations, managed_drills, processes
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.printed_commands import assert_complete

@@ -8,8 +8,8 @@ import trio
 
 from kingbus.admin.api import schema
 from kingbus.admin.common.operation import ForwardedLeaderOperation
-from kingbus.admin.health.table import get_problem_kind
 from kingbus.base.errors import KingbusError
+from kingbus.base.problems import get_problem_kind
 from kingbus.mysql.servers.errors import SourceRefusedError
 from kingbus.relay.replicas.dump.closed_files import NewestSourceFile, SourceFile
 from kingbus.relay.source.choice.dumps import has_begun_binlog_file

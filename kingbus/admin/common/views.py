@@ -7,12 +7,12 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from kingbus.admin.api import replies, schema
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE, get_problem_severity
+from kingbus.admin.health.table import get_problem_severity
 from kingbus.base.membership.cluster import Cluster
 from kingbus.base.membership.member import Member
 from kingbus.base.pb import record_pb2
 from kingbus.base.pb.command_pb2 import JoinToken, Promotion, ServerConfig, SourceChoice
-from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, Problem, ProblemCode
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE
 from kingbus.relay.log.file_content import iterate_missing_ranges

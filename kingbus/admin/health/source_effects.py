@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from kingbus.admin.health.summary import format_duration_rounded_down
-from kingbus.admin.health.table import get_problem_kind
 from kingbus.base.api_types import SyncerStatusData
+from kingbus.base.problems import get_problem_kind
 from kingbus.base.texts import quote_shell_word
 
 COMMITS_WAIT_TEXT: Final = "commits at the source wait for the relay"

@@ -1,18 +1,10 @@
 """Looks up the rows of `problems.ProblemCode`, and picks the remedy that a site can follow."""
 
-from collections.abc import Mapping, Sequence
-from typing import Final
+from collections.abc import Sequence
 
 from kingbus.base.api_types import SyncerStatusData
-from kingbus.base.problems import Need, Problem, ProblemCode, ProblemKind, Remedy, Severity
+from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, Need, Problem, Remedy, Severity
 from kingbus.mysql.protocol.providers import Hosting, Provider, identify_provider
-
-PROBLEM_KINDS_BY_CODE: Final[Mapping[str, ProblemKind]] = {code.value: code.kind for code in ProblemCode}
-
-
-def get_problem_kind(code: str) -> ProblemKind:
-    """Return the row of `code`. A code that this release does not know gets that of a warning without traits."""
-    return PROBLEM_KINDS_BY_CODE.get(code, ProblemCode.MEMBER_WARNS.kind)
 
 
 def is_managed(source: SyncerStatusData) -> bool:

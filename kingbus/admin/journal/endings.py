@@ -12,10 +12,9 @@ from kingbus.admin.health.checks.finding import Finding
 from kingbus.admin.health.report import ClusterHealthReport, read_obstacle_kind
 from kingbus.admin.health.status_rows import receiver_status_by_channel
 from kingbus.admin.health.subjects import Subject, SubjectKind
-from kingbus.admin.health.table import get_problem_kind
 from kingbus.admin.journal.change_detector import OBSOLETE, OVER, JournalObservation
 from kingbus.base.api_types import ClusterStatusData, SyncerStatusData
-from kingbus.base.problems import ProblemCode
+from kingbus.base.problems import ProblemCode, get_problem_kind
 from kingbus.relay.state.failover_obstacles import FailoverObstacleKind
 from kingbus.relay.state.old_records import does_journal_text_name
 

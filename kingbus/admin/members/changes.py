@@ -24,7 +24,6 @@ from kingbus.admin.common.operation import (
     Route,
 )
 from kingbus.admin.common.proposals import propose
-from kingbus.admin.health.table import get_problem_kind
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.members.renewal import MemberReplacement, revoke_join_tokens_used_by_name
 from kingbus.base.errors import KingbusError
@@ -32,7 +31,7 @@ from kingbus.base.log import get_logger
 from kingbus.base.membership.errors import NotALearnerError, NotAVoterError
 from kingbus.base.membership.member import Member, normalize_url
 from kingbus.base.pb.command_pb2 import Command, MemberAttributes
-from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT, Problem
+from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT, Problem, get_problem_kind
 from kingbus.base.security.secrets import WrongKeyError
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.failover.node.guards import GuardOperations

@@ -18,7 +18,6 @@ from kingbus.admin.common import views
 from kingbus.admin.common.operation import Route
 from kingbus.admin.health.source_effects import BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS
 from kingbus.admin.health.status_rows import are_archive_counts_unknown
-from kingbus.admin.health.table import get_problem_kind
 from kingbus.admin.status.backlogs import BacklogMeter
 from kingbus.admin.status.differing_keys import find_differing_keys
 from kingbus.admin.status.node_health import NodeHealthCallbacks
@@ -26,7 +25,7 @@ from kingbus.admin.status.peer_notes import PeerNote, find_clone, find_standstil
 from kingbus.admin.status.refused_replicas import refused_login_problems
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import Address
-from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.problems import Problem, ProblemCode, get_problem_kind
 from kingbus.base.tasks import run_for_each
 from kingbus.base.texts import escape_and_truncate, format_count_with_noun
 from kingbus.cluster.node.raft_driver import RaftDriver

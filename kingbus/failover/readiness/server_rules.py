@@ -8,8 +8,9 @@ from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Final
 
-from kingbus.admin.health.table import get_problem_kind, is_managed
+from kingbus.admin.health.table import is_managed
 from kingbus.base.api_types import InstanceData, SyncerStatusData
+from kingbus.base.problems import get_problem_kind
 from kingbus.base.texts import format_instance_add_command, remove_backticks
 from kingbus.failover.readiness.inspection import ServerInspection, VariableOrigin
 from kingbus.failover.readiness.shortfalls import CheckedFeature, UnmetRequirement

@@ -35,7 +35,6 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.health.table import get_problem_kind
 from kingbus.base import log, metrics
 from kingbus.base.backoff import ExponentialBackoff
 from kingbus.base.beat import next_aligned_wakeup_time
@@ -43,7 +42,7 @@ from kingbus.base.broadcast import BroadcastNotification
 from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import SourceConfig
-from kingbus.base.problems import DISK_RESERVE_FULL_TEXT, Problem, ProblemCode
+from kingbus.base.problems import DISK_RESERVE_FULL_TEXT, Problem, ProblemCode, get_problem_kind
 from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.base.tasks import race
 from kingbus.base.texts import add_channel_option_to_commands

@@ -32,7 +32,7 @@ from fnmatch import fnmatchcase
 
 import pytest
 
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE
+from kingbus.base.problems import PROBLEM_KINDS_BY_CODE
 from scripts.runner import environment
 from scripts.runner.summary import conclude
 from tests.support.drill_results import DRILLS, Results, declared

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE
+from kingbus.base.problems import PROBLEM_KINDS_BY_CODE
 from scripts.reference import alerts as generated
 from tests.support import installations
 

@@ -11,9 +11,17 @@ from typing import Final, NamedTuple, get_args
 
 from kingbus.admin.health.report import ClusterHealthReport
 from kingbus.admin.health.subjects import Subject, SubjectKind
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE, get_problem_kind
 from kingbus.base.api_types import MeasuresData, ProblemData
-from kingbus.base.problems import Effect, Need, ProblemCode, ProblemKind, Remedy, Severity
+from kingbus.base.problems import (
+    PROBLEM_KINDS_BY_CODE,
+    Effect,
+    Need,
+    ProblemCode,
+    ProblemKind,
+    Remedy,
+    Severity,
+    get_problem_kind,
+)
 from kingbus.base.texts import add_channel_option_to_commands
 
 # The levels OK, WARNING and BROKEN appear in `kingbus doctor --json` and decide that command's exit code. They are

@@ -22,9 +22,9 @@ from kingbus.admin.health.summary import (
     list_missed_replicas,
     soonest_purge_sort_key,
 )
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE, is_managed
+from kingbus.admin.health.table import is_managed
 from kingbus.base.api_types import InstanceData, SeenReplicaData
-from kingbus.base.problems import Effect, ProblemCode
+from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, Effect, ProblemCode
 from kingbus.base.texts import (
     add_channel_option_to_commands,
     format_instance_add_command,

@@ -21,10 +21,10 @@ from kingbus.admin.health.source_effects import (
 from kingbus.admin.health.status_rows import receiver_status_by_channel, source_subject
 from kingbus.admin.health.subjects import Subject, SubjectKind
 from kingbus.admin.health.summary import REPLICA_LAG_WARNING_SECONDS, format_duration_rounded_down
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE, get_problem_kind, identify_source_provider, is_managed
+from kingbus.admin.health.table import identify_source_provider, is_managed
 from kingbus.base.api_types import SyncerStatusData
 from kingbus.base.inputs.units import parse_time
-from kingbus.base.problems import CLOCK_SKEW_SECONDS_MAX, Effect, ProblemCode
+from kingbus.base.problems import CLOCK_SKEW_SECONDS_MAX, PROBLEM_KINDS_BY_CODE, Effect, ProblemCode, get_problem_kind
 from kingbus.base.texts import format_promotion_command
 from kingbus.mysql.protocol.providers import ADVISED_BINLOG_RETENTION_SECONDS_MIN, advise_longer_retention
 from kingbus.mysql.protocol.versions import parse_server_version

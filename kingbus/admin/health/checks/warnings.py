@@ -7,9 +7,8 @@ from collections.abc import Iterator
 from kingbus.admin.health.checks.finding import Finding, finding_from_member_problem, iter_member_measurements
 from kingbus.admin.health.report import ClusterHealthReport
 from kingbus.admin.health.summary import list_missed_replicas
-from kingbus.admin.health.table import get_problem_kind
 from kingbus.base.api_types import ProblemData
-from kingbus.base.problems import ProblemCode
+from kingbus.base.problems import ProblemCode, get_problem_kind
 
 
 def list_self_reported_problems(report: ClusterHealthReport) -> list[tuple[str, ProblemData]]:

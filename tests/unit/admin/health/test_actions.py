@@ -12,7 +12,7 @@ import pytest
 
 import kingbus
 from kingbus.admin.health.checks.finding import build_finding
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE
+from kingbus.base.problems import PROBLEM_KINDS_BY_CODE
 from tests.support.printed_commands import assert_complete, usage_error
 
 MAKES_PROBLEMS = re.compile(r"\b(Problem|build_finding|SourceRuleExplanation|FilterDecision|PromotionAssessment)\(")

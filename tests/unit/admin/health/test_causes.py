@@ -7,9 +7,8 @@ import pytest
 
 from kingbus.admin.health.checks.examination import find_problems
 from kingbus.admin.health.checks.finding import Finding, condense_findings_for_display
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.admin.health.verdict import derive_cluster_verdict
-from kingbus.base.problems import LIST_INSTANCES_COMMAND
+from kingbus.base.problems import LIST_INSTANCES_COMMAND, PROBLEM_KINDS_BY_CODE
 from tests.support.health.reports import NOW, Facts, Fault, away, dead, member, refused, source
 
 SOURCE, REPLICA, OTHER = "10.0.0.9:3306", "db7:3306", "db8:3306"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE
+from kingbus.base.problems import PROBLEM_KINDS_BY_CODE
 from tests.support.drill_results import declared
 from tests.support.managed_drills import IMPOSSIBLE, list_unfit
 

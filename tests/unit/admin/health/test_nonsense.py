@@ -15,9 +15,8 @@ from kingbus.admin.api.schema import GuardReport
 from kingbus.admin.common.views import describe_problems
 from kingbus.admin.health.checks.examination import find_problems
 from kingbus.admin.health.next_step import choose_next_step
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.base.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.base.problems import Effect, Problem
+from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, Effect, Problem
 from kingbus.failover.guard import rule
 from kingbus.failover.node.obstacle_advice import list_obstacle_problems
 from kingbus.failover.node.readiness import SourceContact, combine_reports, describe_readiness

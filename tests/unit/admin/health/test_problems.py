@@ -20,12 +20,11 @@ from kingbus.admin.health.checks.finding import (
 )
 from kingbus.admin.health.replica_states import ReplicaState
 from kingbus.admin.health.status_rows import build_replica_table_rows
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.admin.health.verdict import derive_cluster_verdict
 from kingbus.admin.http.page.replica_rows import build_replica_rows
 from kingbus.admin.journal import observations
 from kingbus.admin.status import admin_ports
-from kingbus.base.problems import Need, ProblemCode
+from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, Need, ProblemCode
 from kingbus.cli.main import run_cli_command
 from kingbus.relay.source.choice.decision import SOURCE_DECISION_RULES
 from tests.support.admin.running_api import RunningApi

@@ -8,8 +8,8 @@ import trio
 from kingbus.admin.api.client import AdminApiError
 from kingbus.admin.health.status_rows import format_log_retention_lines
 from kingbus.admin.health.summary import format_duration_rounded_down
-from kingbus.admin.health.table import PROBLEM_KINDS_BY_CODE
 from kingbus.base.pb.command_pb2 import ServerConfig, SourceConfig
+from kingbus.base.problems import PROBLEM_KINDS_BY_CODE
 from kingbus.cli.common.output import print_stdout
 from kingbus.cli.main import run_cli_command
 from kingbus.cli.status import _print_status_or_error, watched
