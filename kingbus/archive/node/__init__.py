@@ -2,6 +2,7 @@
 
 | module | contains |
 |---|---|
+| `register` | how the archive joins a node |
 | `wiring`, `start_check` | how these are built; the look at the store before the node runs |
 | `routes`, `backups` | the operations on the archive, and on the list of backups |
 | `archiver`, `piece_writer` | copying closed files, and the open one |

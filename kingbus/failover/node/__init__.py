@@ -1,5 +1,6 @@
 """The Raft leader's side of replacing the source server.
 
+`register` adds all of this to a node.
 `source_switch` moves replication to another server, using the settings in `stored_source`, and `place_switch`
 does that without GTIDs. `instances` and
 `instance_watch` track the database servers, and `suspects` and `filtered_replicas` mark those with possibly incomplete

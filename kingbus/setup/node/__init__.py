@@ -1,1 +1,1 @@
-"""The part of `kingbus setup` that runs in a node: `site_revision`."""
+"""The part of `kingbus setup` that runs in a node: `site_revision`, which `register` adds to it."""
