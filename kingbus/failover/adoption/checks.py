@@ -14,9 +14,8 @@ from kingbus.failover.adoption import logged_load
 from kingbus.failover.adoption.survey import AttachInspection
 from kingbus.failover.rejoin.errors import RewindCannotRestoreDataError
 from kingbus.failover.shared.channels import ChannelOrigin, ClassifiedReplicationChannel
-from kingbus.failover.shared.sets import abbreviate_gtid_set
 from kingbus.failover.shared.upstreams import list_channels_from_source
-from kingbus.mysql.binlog.gtid import GTID_NUMBER_MAX, GtidSet
+from kingbus.mysql.binlog.gtid import GTID_NUMBER_MAX, GtidSet, abbreviate_gtid_set
 from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition, make_domain_server_key
 from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.relay.state.choice import select_gtids_written_by

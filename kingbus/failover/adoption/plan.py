@@ -18,7 +18,7 @@ from kingbus.failover.shared.channels import (
     choose_unused_channel_name,
     find_duplicate_channels,
 )
-from kingbus.failover.shared.sets import abbreviate_gtid_set
+from kingbus.mysql.binlog.gtid import abbreviate_gtid_set
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.relay.state.choice import select_gtids_written_by

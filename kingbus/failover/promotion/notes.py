@@ -7,7 +7,7 @@ from kingbus.failover.promotion.observations import (
     list_unrelated_channels,
 )
 from kingbus.failover.shared.observations import OldSourceReachability, OldSourceState
-from kingbus.failover.shared.sets import abbreviate_gtid_set
+from kingbus.mysql.binlog.gtid import abbreviate_gtid_set
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.server import OperatorAccount
 from kingbus.relay.source.choice.fitness import named

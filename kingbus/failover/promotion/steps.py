@@ -30,8 +30,7 @@ from kingbus.failover.shared.observations import (
     PromotionError,
     is_temporary_kingbus_channel,
 )
-from kingbus.failover.shared.sets import abbreviate_gtid_set
-from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set
 from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.replica_status import ReplicaStatus

@@ -15,9 +15,8 @@ from kingbus.failover.rejoin.sets import (
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.relay import get_source_address
-from kingbus.failover.shared.sets import abbreviate_gtid_set
 from kingbus.failover.shared.upstreams import executed_at
-from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set
 from kingbus.mysql.servers.errors import ServerError
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount

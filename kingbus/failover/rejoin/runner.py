@@ -48,8 +48,8 @@ from kingbus.failover.shared.old_source import OldSourceController
 from kingbus.failover.shared.relay import report_omissions
 from kingbus.failover.shared.reserved_grant import grant_reserved_connection
 from kingbus.failover.shared.rights import check
-from kingbus.failover.shared.sets import abbreviate_gtid_set
 from kingbus.failover.shared.setup_site import UnguardedSiteNote
+from kingbus.mysql.binlog.gtid import abbreviate_gtid_set
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.errors import ServerError, ServerRefusedError
 from kingbus.mysql.servers.facts import DatabaseServerFacts

@@ -1,7 +1,7 @@
 """Building blocks that failover, `kingbus source rejoin` and related commands share for working with database servers
 and the relay.
 
-`observations`, `sets`, `statements` and `rights` define observed state, short GTID texts, SQL and privileges.
+`observations`, `statements` and `rights` define observed state, SQL and privileges.
 `old_source` makes a server read-only, `plugin` installs semi-sync, `events` moves scheduled events, and `catching_up`
 waits for a replica. `channels` and `upstreams` find the replication channels that deliver the source's transactions.
 `relay_accounts` finds the relay's accounts at a server, and `reserved_grant` gives them the reserved connection.

@@ -21,6 +21,7 @@ import numpy as np
 import numpy.typing as npt
 
 from kingbus.base.errors import KingbusError
+from kingbus.base.texts import escape_and_truncate
 from kingbus.mysql.binlog.mariadb_gtid import (
     MariadbGtidPosition,
     MariadbSkippedGtids,
@@ -34,6 +35,7 @@ GTID_NUMBER_MAX: Final = (1 << 63) - 2
 """The highest transaction number in MySQL, for which 2^63 - 1 itself is not valid."""
 
 GTID_TAG_LENGTH_MAX: Final = 32
+_GTID_TEXT_CHARS_MAX: Final = 500
 
 _TAG_PATTERN = re.compile(r"[a-z_][a-z0-9_]{0,31}")
 _UUID_PATTERN = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}|[0-9a-f]{32}")
@@ -685,3 +687,8 @@ def iter_gtid_strings(gtids: GtidSet) -> Iterator[str]:
     for uuid, tag, first, last in gtids.runs():
         for number in range(first, last + 1):
             yield format_gtid(uuid, tag, number)
+
+
+def abbreviate_gtid_set(gtids: GtidSet) -> str:
+    """Abbreviate a set for a message."""
+    return escape_and_truncate(str(gtids), _GTID_TEXT_CHARS_MAX)

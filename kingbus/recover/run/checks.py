@@ -8,8 +8,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from kingbus.base.api_types import NewRecoveryData, RecoveryPlanData
-from kingbus.failover.shared.sets import abbreviate_gtid_set
-from kingbus.mysql.binlog.gtid import GtidSet, iter_gtid_strings
+from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, iter_gtid_strings
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB, MYSQL, is_mariadb_domain_server_key, split_domain_server_key
 from kingbus.mysql.servers.dialect import quoted
 from kingbus.mysql.servers.replica_status import ReplicaStatus

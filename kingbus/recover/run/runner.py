@@ -14,8 +14,7 @@ from kingbus.base.backoff import ExponentialBackoff
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.base.progress import ApplyProgress
-from kingbus.failover.shared.sets import abbreviate_gtid_set
-from kingbus.mysql.binlog.gtid import GtidSet, iter_gtid_strings
+from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, iter_gtid_strings
 from kingbus.mysql.servers.errors import ServerConnectionLostError
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.statements.statement import QualifiedTableName

@@ -8,8 +8,7 @@ from typing import Final
 
 from kingbus.base.api_types import RecoveryPlanData
 from kingbus.base.texts import escape_and_truncate
-from kingbus.failover.shared.sets import abbreviate_gtid_set
-from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set
 from kingbus.mysql.binlog.mariadb_gtid import MYSQL
 from kingbus.mysql.servers.dialect import quoted
 from kingbus.recover.mistakes.history import StoredBinlogApiClient

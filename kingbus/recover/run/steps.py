@@ -14,8 +14,7 @@ from typing import Final
 from kingbus.base.api_types import PlannedFileData
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import escape_and_truncate
-from kingbus.failover.shared.sets import abbreviate_gtid_set
-from kingbus.mysql.binlog.gtid import GtidSet, iter_gtid_strings
+from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, iter_gtid_strings
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect, quoted
 from kingbus.mysql.servers.replica_status import ReplicaStatus

@@ -11,8 +11,7 @@ from kingbus.archive.backups.metadata import DUMP_MAY_HAVE_LATER_CHANGES_WARNING
 from kingbus.base.api_types import RecoveryPlanData, SyncerStatusData
 from kingbus.base.inputs.units import parse_time
 from kingbus.base.texts import escape_and_truncate
-from kingbus.failover.shared.sets import abbreviate_gtid_set
-from kingbus.mysql.binlog.gtid import GtidSet, iter_gtid_strings
+from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, iter_gtid_strings
 from kingbus.mysql.statements.statement import CHANGE_KIND_DDL, QualifiedTableName
 from kingbus.recover.plan.dependence import ANY_TABLE
 from kingbus.recover.plan.left_out import has_too_many_gtids_to_list, named

@@ -6,8 +6,7 @@ from functools import reduce
 from itertools import islice
 
 from kingbus.base.inputs.units import format_size
-from kingbus.failover.shared.sets import abbreviate_gtid_set
-from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set
 from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.log_heads import Head

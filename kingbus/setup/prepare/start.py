@@ -1,8 +1,7 @@
 """Checks the place at which the operator wants a new relay to begin. No I/O."""
 
 from kingbus.base.pb.command_pb2 import SourceConfig
-from kingbus.failover.shared.sets import abbreviate_gtid_set
-from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE
 from kingbus.relay.source.session_plan import describe_invalid_start
 from kingbus.setup.folder.site import SetupError

@@ -8,7 +8,7 @@ from kingbus.failover.readiness.server_rules import list_unmet_requirements_befo
 from kingbus.failover.readiness.shortfalls import CheckedFeature, select_blocking_requirements
 from kingbus.failover.rejoin import rights as rejoin_rights
 from kingbus.failover.shared import rights, statements
-from kingbus.failover.shared.sets import abbreviate_gtid_set
+from kingbus.mysql.binlog.gtid import abbreviate_gtid_set
 from kingbus.relay.state.instances import ROLE_FORMER_SOURCE
 from kingbus.setup.folder.bundle import NODE_CONFIG
 from kingbus.setup.folder.site import SetupError, Site
