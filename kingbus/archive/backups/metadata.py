@@ -30,10 +30,9 @@ from kingbus.archive.backups.dump_contents import (
 from kingbus.base.errors import KingbusError
 from kingbus.base.existence import folder_exists, path_exists, regular_file_exists
 from kingbus.base.texts import escape_and_truncate
-from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
+from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid_set
 from kingbus.mysql.protocol.versions import parse_server_version
 from kingbus.mysql.statements.statement import SYSTEM_SCHEMAS, QualifiedTableName
-from kingbus.recover.plan.plan import format_gtid_set
 
 BACKUP_METADATA_FILE_NAMES: Final = (
     "mariadb_backup_binlog_info",

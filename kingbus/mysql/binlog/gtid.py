@@ -23,6 +23,8 @@ import numpy.typing as npt
 from kingbus.base.errors import KingbusError
 from kingbus.base.texts import escape_and_truncate
 from kingbus.mysql.binlog.mariadb_gtid import (
+    MARIADB,
+    MYSQL,
     MariadbGtidPosition,
     MariadbSkippedGtids,
     is_mariadb_domain_server_key,
@@ -692,3 +694,17 @@ def iter_gtid_strings(gtids: GtidSet) -> Iterator[str]:
 def abbreviate_gtid_set(gtids: GtidSet) -> str:
     """Abbreviate a set for a message."""
     return escape_and_truncate(str(gtids), _GTID_TEXT_CHARS_MAX)
+
+
+def gtid_set_flavor(gtids: GtidSet) -> str:
+    """Return the flavor of a GTID set, `mysql` or `mariadb`, or "" for an empty set."""
+    if not gtids:
+        return ""
+    return MARIADB if any(map(is_mariadb_domain_server_key, gtids.uuids())) else MYSQL
+
+
+def format_gtid_set(gtids: GtidSet) -> str:
+    """Format a GTID set in the notation of its server flavor: UUIDs with intervals for MySQL, and the last GTID of each
+    domain for MariaDB.
+    """
+    return str(MariadbGtidPosition.from_gtid_set(gtids)) if gtid_set_flavor(gtids) == MARIADB else str(gtids)

@@ -136,10 +136,10 @@ def plan(
     del accept_dependent, accept_inexact, discard_gtids, last_received
     omitted = OmittedTransactions(without, without_from, without_to, without_table, without_connection)
     end = parse_recovery_target_options(before, after, until, is_implied=bool(omitted))
-    from kingbus.mysql.binlog.gtid import GtidSet
+    from kingbus.mysql.binlog.gtid import GtidSet, format_gtid_set
     from kingbus.recover.mistakes.history import StoredBinlogApiClient
     from kingbus.recover.plan.left_out import encode_gtids_for_request
-    from kingbus.recover.plan.plan import find_missing_gtids, format_gtid_set
+    from kingbus.recover.plan.plan import find_missing_gtids
     from kingbus.recover.run import checks
     from kingbus.recover.run.migrations import MigrationFindings, find_migrations_affected_by_skipping
     from kingbus.recover.run.planning import (

@@ -3,9 +3,8 @@
 from kingbus.admin.api.replies import Data
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.base.pb.command_pb2 import SourceChoice
-from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.gtid import GtidSet, format_gtid_set
 from kingbus.recover.plan.filter_survey import predict_filter_effects
-from kingbus.recover.plan.plan import format_gtid_set
 from kingbus.relay.log.log_end import BinlogStopPosition
 from kingbus.relay.log.served_rows import ReadableBinlog
 from kingbus.relay.state.choice import decode_optional_gtid_set

@@ -19,7 +19,7 @@ from kingbus.base.inputs.addresses import Address
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.base.inputs.units import parse_time
 from kingbus.base.security.reloaded_files import CertificateState
-from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
+from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid_set
 from kingbus.mysql.servers.copies import select_needless_gtids
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.statements.statement import CHANGE_KIND_DDL
@@ -39,13 +39,7 @@ from kingbus.recover.plan.left_out import (
     parse_compressed_gtid_text,
     split_into_single_gtids_if_few,
 )
-from kingbus.recover.plan.plan import (
-    SKIPPED_GTIDS_LISTED_MAX,
-    find_missing_gtids,
-    format_gtid_set,
-    parse_single_gtid,
-    plan_recovery,
-)
+from kingbus.recover.plan.plan import SKIPPED_GTIDS_LISTED_MAX, find_missing_gtids, parse_single_gtid, plan_recovery
 from kingbus.recover.plan.plan_start import gtids_before_position
 from kingbus.recover.search.commit_times import MICROSECONDS_PER_SECOND
 from kingbus.recover.search.question import SELECTED_TRANSACTIONS_MAX

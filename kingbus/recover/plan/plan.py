@@ -14,13 +14,12 @@ from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtid
 from kingbus.base.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.base.texts import escape_and_truncate
-from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
+from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid_set, gtid_set_flavor
 from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
 from kingbus.mysql.binlog.mariadb_gtid import (
     MARIADB,
     MYSQL,
     MariadbGtidPosition,
-    is_mariadb_domain_server_key,
     make_domain_server_key,
 )
 from kingbus.recover.search.question import transactions
@@ -110,13 +109,6 @@ class BinlogRecoveryPlan:
         return round(max(by_count, by_size))
 
 
-def gtid_set_flavor(gtids: GtidSet) -> str:
-    """Return the flavor of a GTID set, `mysql` or `mariadb`, or "" for an empty set."""
-    if not gtids:
-        return ""
-    return MARIADB if any(map(is_mariadb_domain_server_key, gtids.uuids())) else MYSQL
-
-
 def parse_single_gtid(text: str) -> GtidSet:
     """Parse the text of exactly one GTID into a GTID set. Raises MalformedGtidSetError if the text is invalid or names
     several transactions.
@@ -140,13 +132,6 @@ def find_missing_gtids(had: GtidSet, target: GtidSet) -> GtidSet:
         if begin <= last:
             found.add(uuid, tag, begin, last)
     return found
-
-
-def format_gtid_set(gtids: GtidSet) -> str:
-    """Format a GTID set in the notation of its server flavor: UUIDs with intervals for MySQL, and the last GTID of each
-    domain for MariaDB.
-    """
-    return str(MariadbGtidPosition.from_gtid_set(gtids)) if gtid_set_flavor(gtids) == MARIADB else str(gtids)
 
 
 def plan_recovery(

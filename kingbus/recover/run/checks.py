@@ -8,13 +8,13 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from kingbus.base.api_types import NewRecoveryData, RecoveryPlanData
-from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, iter_gtid_strings
+from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, format_gtid_set, iter_gtid_strings
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB, MYSQL, is_mariadb_domain_server_key, split_domain_server_key
 from kingbus.mysql.servers.dialect import quoted
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.recover.plan.left_out import has_too_many_gtids_to_list
 from kingbus.recover.plan.left_out import named as names_of
-from kingbus.recover.plan.plan import find_missing_gtids, format_gtid_set
+from kingbus.recover.plan.plan import find_missing_gtids
 from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus
 
 RECOVERY_USER_PREFIX: Final = "recovery-"

@@ -11,11 +11,11 @@ from kingbus.admin.api.client import AdminClient
 from kingbus.archive.backups.metadata import BackupContents
 from kingbus.base.api_types import BeginRecovery, PlanRecovery, RecoveryPlanData
 from kingbus.base.inputs.addresses import Address
-from kingbus.mysql.binlog.gtid import GtidSet, iter_gtid_strings
+from kingbus.mysql.binlog.gtid import GtidSet, format_gtid_set, iter_gtid_strings
 from kingbus.recover.mistakes.history import StoredBinlogApiClient
 from kingbus.recover.plan.left_out import compress_gtid_text, encode_gtids_for_request, split_into_single_gtids_if_few
 from kingbus.recover.plan.left_out import named as names_of
-from kingbus.recover.plan.plan import find_missing_gtids, format_gtid_set, parse_single_gtid
+from kingbus.recover.plan.plan import find_missing_gtids, parse_single_gtid
 from kingbus.recover.run import checks, reuse
 from kingbus.recover.run.scope import RecoveryTableFilter, determine_recovery_table_filter
 from kingbus.recover.run.start import find_gtid_gaps, require_gtid_gaps_never_applied

@@ -14,7 +14,7 @@ from kingbus.base.backoff import ExponentialBackoff
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.base.progress import ApplyProgress
-from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, iter_gtid_strings
+from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, format_gtid_set, iter_gtid_strings
 from kingbus.mysql.servers.errors import ServerConnectionLostError
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.statements.statement import QualifiedTableName
@@ -25,7 +25,7 @@ from kingbus.recover.plan.left_out import (
     encode_gtids_for_request,
     has_too_many_gtids_to_list,
 )
-from kingbus.recover.plan.plan import find_missing_gtids, format_gtid_set
+from kingbus.recover.plan.plan import find_missing_gtids
 from kingbus.recover.run import checks, renames, reuse, rights, selection, steps, warnings
 from kingbus.recover.run.nodes import RelayNodeSelector
 from kingbus.recover.run.planning import (

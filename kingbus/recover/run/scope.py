@@ -8,8 +8,7 @@ from dataclasses import dataclass, field
 from kingbus.base.api_types import OnlyData, PlanRecovery, RecoveryPlanData
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.base.texts import quote_shell_word
-from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.recover.plan.plan import format_gtid_set
+from kingbus.mysql.binlog.gtid import GtidSet, format_gtid_set
 from kingbus.recover.run import renames, reuse, selection
 from kingbus.recover.run.target import RestoredServer
 from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus

@@ -8,11 +8,11 @@ from typing import Final
 
 from kingbus.base.api_types import RecoveryPlanData
 from kingbus.base.texts import escape_and_truncate
-from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set
+from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, format_gtid_set, gtid_set_flavor
 from kingbus.mysql.binlog.mariadb_gtid import MYSQL
 from kingbus.mysql.servers.dialect import quoted
 from kingbus.recover.mistakes.history import StoredBinlogApiClient
-from kingbus.recover.plan.plan import find_missing_gtids, format_gtid_set, gtid_set_flavor, parse_single_gtid
+from kingbus.recover.plan.plan import find_missing_gtids, parse_single_gtid
 from kingbus.recover.run.checks import has_complete_gtid_executed_table, reset_binlog_and_gtids_statements
 from kingbus.recover.run.evidence import GTID_SET_CHARS_MAX
 from kingbus.recover.run.samples import RowSampleResult, find_provably_unapplied_gtids

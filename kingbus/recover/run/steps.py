@@ -14,12 +14,12 @@ from typing import Final
 from kingbus.base.api_types import PlannedFileData
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import escape_and_truncate
-from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, iter_gtid_strings
+from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, format_gtid_set, gtid_set_flavor, iter_gtid_strings
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect, quoted
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.statements.statement import QualifiedTableName
-from kingbus.recover.plan.plan import find_missing_gtids, format_gtid_set, gtid_set_flavor
+from kingbus.recover.plan.plan import find_missing_gtids
 from kingbus.recover.run.selection import raise_on_filter_or_missing_table
 from kingbus.recover.run.target_status import RestoredServerError
 

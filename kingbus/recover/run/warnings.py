@@ -11,11 +11,10 @@ from kingbus.archive.backups.metadata import DUMP_MAY_HAVE_LATER_CHANGES_WARNING
 from kingbus.base.api_types import RecoveryPlanData, SyncerStatusData
 from kingbus.base.inputs.units import parse_time
 from kingbus.base.texts import escape_and_truncate
-from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, iter_gtid_strings
+from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, format_gtid_set, iter_gtid_strings
 from kingbus.mysql.statements.statement import CHANGE_KIND_DDL, QualifiedTableName
 from kingbus.recover.plan.dependence import ANY_TABLE
 from kingbus.recover.plan.left_out import has_too_many_gtids_to_list, named
-from kingbus.recover.plan.plan import format_gtid_set
 from kingbus.recover.run.evidence import GTID_SET_CHARS_MAX, format_first_names
 from kingbus.recover.run.target_status import RestoredServerError
 

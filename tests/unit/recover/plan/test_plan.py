@@ -3,14 +3,8 @@
 import pytest
 
 from kingbus.base.pb.command_pb2 import Command, Purge, SourceConfig
-from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
-from kingbus.recover.plan.plan import (
-    BinlogRecoveryPlan,
-    RecoveryPlanError,
-    format_gtid_set,
-    parse_single_gtid,
-    plan_recovery,
-)
+from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid_set
+from kingbus.recover.plan.plan import BinlogRecoveryPlan, RecoveryPlanError, parse_single_gtid, plan_recovery
 from kingbus.recover.plan.plan_start import gtids_before_position
 from kingbus.recover.search.stop_position import find_recovery_stop_position
 from kingbus.relay.log.log_end import BinlogStopPosition
