@@ -19,6 +19,7 @@ from kingbus.base.errors import ERROR_MESSAGE_CHARACTERS_MAX, ConfigError, Kingb
 from kingbus.base.gtid_texts import WHOLE_SET_CHARS_MAX, shorten_gtid_sets
 from kingbus.base.net import resolver
 from kingbus.base.net.lookups import SLOW_SECONDS
+from kingbus.cli import features
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.help_sections import add_help_sections
 from kingbus.cli.common.outcomes import ExitCode
@@ -133,6 +134,7 @@ def _build_needed_command_tree(words: list[str]) -> Any:
 
 def run_cli_command(arguments: list[str] | None = None) -> int:
     """Run one command and return its exit code."""
+    features.registered()
     command = _build_needed_command_tree(sys.argv[1:] if arguments is None else arguments)
     try:
         code = command.main(arguments, prog_name="kingbus", standalone_mode=False)

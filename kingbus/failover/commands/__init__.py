@@ -8,3 +8,9 @@
 | `instance`, `instance_accounts`, `instance_setup`, `instance_verify` | `kingbus instance` |
 | `readiness` | `kingbus doctor --as` |
 """
+
+from kingbus.cli.command_line import CommandLine
+
+
+def register(line: CommandLine) -> None:
+    del line

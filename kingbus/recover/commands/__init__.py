@@ -4,3 +4,9 @@
 `recoveries` has `recover begin`, `list` and `remove`, for attaching a restored server by hand. `undo` has
 `recover undo`, and `undo_target` finds its server.
 """
+
+from kingbus.cli.command_line import CommandLine
+
+
+def register(line: CommandLine) -> None:
+    del line

@@ -2,3 +2,9 @@
 
 They share `connection` and `hosts`. `archive_options` serves `prepare`.
 """
+
+from kingbus.cli.command_line import CommandLine
+
+
+def register(line: CommandLine) -> None:
+    del line
