@@ -278,7 +278,7 @@ def check() -> list[str]:
                 for line in boolean_products(tree)
             ]
             found += [
-                f"{path.relative_to(ROOT)}:{line}: use kingbus.base.existence, which does not take an error for absence"
+                f"{path.relative_to(ROOT)}:{line}: use kingbus.base.files, which does not take an error for absence"
                 for line in silent_path_checks(tree)
             ]
             module = ".".join(path.relative_to(ROOT).with_suffix("").parts)

@@ -10,7 +10,7 @@
 | `membership/` | the members of a cluster; pure |
 | `net/` | listening sockets, limits of connections, and the resolver of host names |
 | `security/` | secrets, the certificate authority, certificate files and revocations |
-| `tasks`, `threads`, `background`, `broadcast`, `beat`, `backoff`, `delay/` | tasks, threads, waiting and clocks |
-| `durable_files`, `existence`, `syscalls` | files |
+| `tasks`, `threads`, `background`, `backoff`, `delay/` | tasks, threads, waiting and clocks |
+| `files`, `syscalls` | files |
 | `crc`, `zstd` | checksums and compression |
 """

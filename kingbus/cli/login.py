@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.base.api_types import AuthorityData
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 from kingbus.cli.common import logins
 from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.connection import is_http_url

@@ -14,12 +14,11 @@ import trio
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.api.member_requests import packed, unpacked
 from kingbus.base import log
-from kingbus.base.beat import sleep_until_changed
 from kingbus.base.errors import KingbusError
 from kingbus.base.membership.cluster import Cluster
 from kingbus.base.membership.member import Member
 from kingbus.base.pb.command_pb2 import Authentication
-from kingbus.base.tasks import run_for_each
+from kingbus.base.tasks import run_for_each, sleep_until_changed
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.daemon.config.credentials import Credentials
 from kingbus.relay.accounts.token_verifiers import make_token_verifier

@@ -9,11 +9,10 @@ import trio
 
 from kingbus.admin.status.cluster_status import STARVATION_ENDED, STARVATION_PROBLEM, STARVATION_RPC_METHOD
 from kingbus.base import log, metrics
-from kingbus.base.beat import next_aligned_wakeup_time
 from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
 from kingbus.base.problems import Problem, ProblemCode
-from kingbus.base.tasks import run_for_each
+from kingbus.base.tasks import next_aligned_wakeup_time, run_for_each
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.daemon.cpu_limits import CpuLimit, read_cpu_limits
 from kingbus.transport.transport import Transport

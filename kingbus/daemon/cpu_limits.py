@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from kingbus.base.beat import sleep_until_changed
+from kingbus.base.tasks import sleep_until_changed
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.node.lag import CATCHING_UP_THRESHOLD_ENTRIES
 from kingbus.cluster.node.raft_driver import RaftDriver

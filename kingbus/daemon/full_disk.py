@@ -10,9 +10,8 @@ from collections.abc import Callable
 import trio
 
 from kingbus.base import log, metrics
-from kingbus.base.beat import next_aligned_wakeup_time
-from kingbus.base.broadcast import BroadcastNotification
 from kingbus.base.errors import KingbusError
+from kingbus.base.tasks import BroadcastNotification, next_aligned_wakeup_time
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.cluster.storage.ballast import DiskBallastFile

@@ -7,10 +7,10 @@ the leader while no name server answers.
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus.base.beat import sleep_until_changed
 from kingbus.base.membership.member import STANDALONE_DOMAIN
 from kingbus.base.net import resolver
 from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.tasks import sleep_until_changed
 from kingbus.daemon.cluster_view import ClusterView
 from kingbus.daemon.config.model import Config
 

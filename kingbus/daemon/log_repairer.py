@@ -13,8 +13,8 @@ import trio
 
 from kingbus.base import log
 from kingbus.base.backoff import ExponentialBackoff
-from kingbus.base.beat import next_aligned_wakeup_time
 from kingbus.base.errors import KingbusError
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.storage.damage import SegmentDamage
 from kingbus.cluster.storage.errors import StorageError

@@ -10,7 +10,7 @@ from typing import Final
 import trio
 
 from kingbus.base import log
-from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.storage.errors import StorageError
 from kingbus.cluster.storage.log import RaftLogStore

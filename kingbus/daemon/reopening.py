@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 from kingbus.base import log
-from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.cluster.storage.copy.errors import StaleCopyManifestError, UnusableDonorError

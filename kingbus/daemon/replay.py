@@ -7,7 +7,7 @@ only for its own work that can make progress, so it never waits for ever.
 
 from typing import Final
 
-from kingbus.base.beat import sleep_until_changed
+from kingbus.base.tasks import sleep_until_changed
 from kingbus.cluster.node.lag import CATCHING_UP_THRESHOLD_ENTRIES
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.cluster.storage.log import RaftLogStore

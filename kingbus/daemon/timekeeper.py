@@ -12,7 +12,7 @@ from typing import Final
 import trio
 
 from kingbus.base import log
-from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.cluster.node.clocks import find_clock_correction, list_clock_differences
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.cluster.node.raft_driver import RaftDriver

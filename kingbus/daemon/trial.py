@@ -9,8 +9,7 @@ restore, and is then stored in the Raft log (`SourceConfig.trial`).
 from pathlib import Path
 from typing import Final
 
-from kingbus.base.durable_files import replace_file_atomically, sync_directory
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists, replace_file_atomically, sync_directory
 from kingbus.cluster.storage.layout import RESTORE_ORIGIN_FILE
 from kingbus.daemon.config import ArchiveSection
 

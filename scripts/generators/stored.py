@@ -23,7 +23,7 @@ from typing import Any
 
 import httpx
 
-from kingbus.base.inputs.passwords import SOURCE_PASSWORD_BYTES_MAX
+from kingbus.base.inputs.logins import SOURCE_PASSWORD_BYTES_MAX
 from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.cluster.storage.files import LocalFileSystem, open_descriptor
 from kingbus.cluster.storage.layout import (

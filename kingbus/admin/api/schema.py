@@ -25,17 +25,21 @@ from pydantic import (
 
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address, MemberUrl, validate_host_name
-from kingbus.base.inputs.logins import AWS_IAM_LOGIN, PASSWORD_LOGIN, choose_aws_region
-from kingbus.base.inputs.passwords import PASSWORD_TOO_LONG_MESSAGE, SOURCE_PASSWORD_BYTES_MAX, is_password_too_long
+from kingbus.base.inputs.logins import (
+    AWS_IAM_LOGIN,
+    PASSWORD_IN_NAME_MESSAGE,
+    PASSWORD_LOGIN,
+    PASSWORD_TOO_LONG_MESSAGE,
+    SOURCE_PASSWORD_BYTES_MAX,
+    USER_CHARACTERS_MAX,
+    USER_NAME_PATTERN,
+    choose_aws_region,
+    is_password_too_long,
+    name_contains_password,
+)
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.base.inputs.times import parse_time as parse_moment
 from kingbus.base.inputs.units import parse_time, parse_whole_seconds
-from kingbus.base.inputs.user_names import (
-    PASSWORD_IN_NAME_MESSAGE,
-    USER_CHARACTERS_MAX,
-    USER_NAME_PATTERN,
-    name_contains_password,
-)
 from kingbus.base.inputs.values import (
     SOURCE_TLS_MODES,
     imply_source_tls_mode,

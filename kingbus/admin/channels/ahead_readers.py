@@ -11,10 +11,10 @@ import trio
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import status_of
 from kingbus.admin.common.operation import ForwardedLeaderOperation
-from kingbus.base.beat import next_aligned_wakeup_time
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import AheadReader, SourceChoice
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.replicas.dump.late_arrivals import Arrival, judge_arrival
 from kingbus.relay.source.choice.records import SourceChoiceStore

@@ -20,8 +20,8 @@ from kingbus.admin.api.member_requests import Forward, unpacked
 from kingbus.admin.common.operation import ForwardedLeaderOperation, QueryParameter, Route
 from kingbus.admin.common.proposals import propose
 from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.logins import mask_password_in_name
 from kingbus.base.inputs.portable_json import portable
-from kingbus.base.inputs.user_names import mask_password_in_name
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import AuditLine, AuditLines, Command
 from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT

@@ -34,8 +34,8 @@ from kingbus.admin.http.rules import (
 )
 from kingbus.admin.service.anonymity import mark_request_anonymous
 from kingbus.base import metrics
+from kingbus.base.inputs.logins import mask_passwords_in_text
 from kingbus.base.inputs.portable_json import fault_of_body
-from kingbus.base.inputs.user_names import mask_passwords_in_text
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import Authentication
 from kingbus.base.security.requirement import NO_TLS_CONNECTION

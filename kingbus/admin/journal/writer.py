@@ -26,11 +26,11 @@ from kingbus.admin.journal.change_detector import (
 from kingbus.admin.journal.commits import CommitObserver
 from kingbus.admin.journal.endings import SETTLE_SECONDS, Evidence
 from kingbus.admin.status.examiner import ClusterHealthChecker
-from kingbus.base.beat import next_aligned_wakeup_time
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import Command, JournalLines
 from kingbus.base.problems import ProblemCode
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.failover.node.events import PromotionJournalObserver
 from kingbus.relay.log.relays import RelayStateMachine

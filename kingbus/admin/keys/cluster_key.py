@@ -16,13 +16,13 @@ from pathlib import Path
 import trio
 
 from kingbus.admin.api.errors import UnavailableError
-from kingbus.base.broadcast import BroadcastNotification
 from kingbus.base.errors import KingbusError
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import ClusterKey
 from kingbus.base.security.authority import AuthorityLineage, ReplacedCaCertificates, TrustedAuthorities
 from kingbus.base.security.secrets import ClusterKeyring, ClusterKeyWriteError, SecretError, WrongKeyError
+from kingbus.base.tasks import BroadcastNotification
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.relay.state.contents import copy_protobuf_message

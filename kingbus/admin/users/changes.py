@@ -42,9 +42,8 @@ from kingbus.admin.users.plan import (
     set_node_local_user_passwords,
 )
 from kingbus.base.errors import KingbusError
-from kingbus.base.inputs.logins import AWS_IAM_LOGIN
+from kingbus.base.inputs.logins import AWS_IAM_LOGIN, mask_password_in_name
 from kingbus.base.inputs.table_patterns import list_widening_patterns
-from kingbus.base.inputs.user_names import mask_password_in_name
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import Command, ServerConfig, SourceAccount, User, UserChanges
 from kingbus.base.security.secrets import FORWARDING_PASSWORD_CIPHER_CONTEXT

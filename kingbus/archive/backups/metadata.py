@@ -28,7 +28,7 @@ from kingbus.archive.backups.dump_contents import (
     why_dump_seems_truncated,
 )
 from kingbus.base.errors import KingbusError
-from kingbus.base.existence import folder_exists, path_exists, regular_file_exists
+from kingbus.base.files import folder_exists, path_exists, regular_file_exists
 from kingbus.base.texts import escape_and_truncate
 from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid_set
 from kingbus.mysql.protocol.versions import parse_server_version

@@ -26,7 +26,7 @@ from kingbus.archive.imports.sequence import (
 from kingbus.archive.imports.writer import OTHER_ARCHIVE_HINT, ImportWriter
 from kingbus.archive.node.wiring import create_archive_store
 from kingbus.archive.store import Store
-from kingbus.base.durable_files import make_directory_durably
+from kingbus.base.files import make_directory_durably
 from kingbus.base.inputs.archive_locations import LOCATION_FORMS
 from kingbus.base.pb.command_pb2 import ReceiverSession
 from kingbus.cli.common.errors import UsageError

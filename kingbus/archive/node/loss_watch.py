@@ -22,7 +22,7 @@ from kingbus.archive.node.archiver import CATALOGUE_REFRESH_SECONDS, Archiver
 from kingbus.archive.node.keep_policy import RetentionLimits, stored_bytes
 from kingbus.archive.node.losses import ArchiveRecord, forget_settled_losses, update_record
 from kingbus.archive.store import Store
-from kingbus.base.durable_files import replace_file_atomically
+from kingbus.base.files import replace_file_atomically
 from kingbus.base.log import get_logger
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.mysql.binlog.gtid import GtidSet

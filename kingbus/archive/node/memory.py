@@ -16,7 +16,7 @@ import trio
 from kingbus.archive.files.archived_file import object_key_for_catalogue_entry
 from kingbus.archive.files.catalogue import ArchivedFileCatalogue
 from kingbus.archive.node.owed import OWED_FILE_PARSE_ERRORS, OwedFile
-from kingbus.base.durable_files import replace_file_atomically
+from kingbus.base.files import replace_file_atomically
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.relay.log.channel_log import ChannelBinlogReader

@@ -28,7 +28,7 @@ from kingbus.archive.restore.plan import (
     plan_restore,
     reload_file_description,
 )
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 from kingbus.base.inputs.units import format_size
 from kingbus.base.membership.cluster import Cluster
 from kingbus.base.security.secrets import ClusterKeyring

@@ -15,8 +15,7 @@ from typing import IO
 from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
 from kingbus.archive.files.archived_file import CATALOGUE_OBJECT_KEY_PREFIX
 from kingbus.archive.files.pieces import PARTIAL_UPLOADS_KEY_PREFIX
-from kingbus.base.durable_files import make_directory_durably, open_with_mode_0640, sync_directory
-from kingbus.base.existence import folder_exists, path_exists
+from kingbus.base.files import folder_exists, make_directory_durably, open_with_mode_0640, path_exists, sync_directory
 from kingbus.base.texts import quote_shell_word
 
 _PARTIAL_FILE_SUFFIX = ".partial"

@@ -9,8 +9,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from kingbus.base.delay.cpu_wait import read_waited_seconds
-from kingbus.base.delay.starvation import CpuReading, StarvationMeter
+from kingbus.base.delay.starvation import CpuReading, StarvationMeter, read_waited_seconds
 
 SLOWDOWN_MAX: Final = 10
 """Waits for a core make a timeout at most so many times as long, so that a starved guard still gives up in the end."""

@@ -14,9 +14,8 @@ from typing import Final, cast
 
 import trio
 
-from kingbus.base.beat import next_aligned_wakeup_time
-from kingbus.base.delay.cpu_wait import read_waited_seconds
-from kingbus.base.delay.starvation import CpuReading, StarvationMeter
+from kingbus.base.delay.starvation import CpuReading, StarvationMeter, read_waited_seconds
+from kingbus.base.tasks import next_aligned_wakeup_time
 
 READING_INTERVAL_SECONDS: Final = 0.5
 COUNTED_GAP_SECONDS_MAX: Final = 0.75

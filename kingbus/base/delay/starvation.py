@@ -1,4 +1,6 @@
-"""Decides whether a process is starved of CPU time, from how long its event loop waits for a core. No I/O.
+"""Decides whether a process is starved of CPU time, from how long its event loop waits for a core.
+
+It also reads how long a thread has waited, so that a process can tell its own delay from that of others.
 
 Two measures must agree. The share of the wall time spent waiting shows that the process suffers, but it grows with the
 work to do. The slowdown, which is the wait for each second of CPU time that the process gets, shows how crowded the
@@ -8,6 +10,7 @@ between a busy leader and an idle follower.
 
 from collections import deque
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final, NamedTuple
 
 STARVED_SHARE: Final = 0.6
@@ -22,6 +25,20 @@ LASTING_SECONDS: Final = 3.0
 """For how long the waits must stay long, once a process is starved, before people are told."""
 MEMORY_SECONDS: Final = 30.0
 _CPU_SECONDS_MIN: Final = 1e-3
+
+_SCHEDULER_STATISTICS: Final = Path("/proc/thread-self/schedstat")
+
+
+def read_waited_seconds() -> float | None:
+    """Return the total time for which the calling thread could have run, but had no core.
+
+    Time that a CPU limit took away counts, and time asleep, stopped or waiting for a disk does not. The result is None
+    if the system does not tell.
+    """
+    try:
+        return int(_SCHEDULER_STATISTICS.read_bytes().split()[1]) / 1e9
+    except OSError, ValueError, IndexError:
+        return None
 
 
 class CpuReading(NamedTuple):

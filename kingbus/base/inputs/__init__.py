@@ -6,10 +6,8 @@
 | `units`, `addresses` | durations and sizes; hosts and URLs |
 | `table_patterns`, `name_patterns` | lists of tables and databases, and their wildcards |
 | `archive_locations` | where an archive is, and what its kind of store needs |
-| `passwords` | how long a password for a database server may be |
 | `places` | a file and a position in a binary log |
-| `user_names` | names that were typed with their password |
-| `logins` | the ways to log in at a source; AWS regions |
+| `logins` | the ways to log in at a source; AWS regions; long passwords; names that were typed with their password |
 | `text_files` | small files as editors save them |
 | `portable_json` | the JSON that every parser can read |
 | `reasons` | why a library refused a value or could not connect, in our own words |

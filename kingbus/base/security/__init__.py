@@ -6,7 +6,7 @@
 | `login_files` | password and token files that also have the former secret |
 | `aws_files` | whether the AWS credentials or config file has changed |
 | `file_permissions` | whether a file with a secret is private enough |
-| `authority`, `authority_note` | the cluster's certificate authority |
+| `authority` | the cluster's certificate authority |
 | `certificate_files`, `reloaded_files` | certificates that operators provide, and their renewal |
 | `requirement`, `revocations` | what a login requires of TLS, and revoked certificates |
 """

@@ -9,14 +9,20 @@ are not checked, because members move.
 
 Each rotation of the CA starts a new generation with another key. A member trusts the current generation and the next
 few, so that members can switch at different times.
+
+The cluster key alone does not say how often `ca rotate` has run. So a node writes the generation to a file in its data
+directory, for commands that cannot read a running node's Raft log. The node never reads it.
+If the file is missing, commands assume generation 1.
 """
 
 import hashlib
 import ssl
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from functools import cached_property, lru_cache
+from pathlib import Path
 from typing import Final, Self
 
 from cryptography import x509
@@ -26,6 +32,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from kingbus.base.files import replace_file_atomically
 from kingbus.base.pb.command_pb2 import ClusterKey
 from kingbus.base.security.certificate_files import X509_PARSE_ERRORS
 from kingbus.base.security.secrets import ClusterKeyring, Secret
@@ -567,3 +574,23 @@ def _build_key_usage(*, signs: bool) -> x509.KeyUsage:
         encipher_only=False,
         decipher_only=False,
     )
+
+
+def write_ca_generation_file(path: Path, trust: TrustedAuthorities) -> None:
+    """Write the cluster key's id and the CA's rotation number to `path`, so that local commands can derive the current
+    CA. Does blocking I/O, and raises OSError.
+    """
+    text = f"{trust.secret.key_id} {trust.generation}\n"
+    replace_file_atomically(path, text.encode(), mode=0o640)
+
+
+def read_ca_generation_file(path: Path, secret: ClusterKeyring) -> TrustedAuthorities:
+    """Return the cluster CAs to trust, using the key id and CA rotation number that the node last wrote to `path`. If
+    the file is unusable, assume that the CA was never rotated. Does blocking I/O.
+    """
+    with suppress(OSError, ValueError):
+        key_id, generation = path.read_text().split()
+        if (present := secret.with_current_key(key_id)) is not None:
+            coming = secret if present != secret else None
+            return TrustedAuthorities(secret=present, generation=int(generation), next_cluster_key=coming)
+    return TrustedAuthorities(secret=secret)

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, Self
 
-from kingbus.base.existence import regular_file_exists
+from kingbus.base.files import regular_file_exists
 from kingbus.base.inputs.text_files import TextFileError, read_normalized_text_file
 from kingbus.base.security.secrets import PASSWORD_FILE_BYTES_MAX, Secret
 

@@ -16,9 +16,9 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
-from kingbus.base.durable_files import replace_file_atomically
 from kingbus.base.errors import KingbusError
-from kingbus.base.inputs.passwords import PASSWORD_TOO_LONG_MESSAGE, is_password_too_long
+from kingbus.base.files import replace_file_atomically
+from kingbus.base.inputs.logins import PASSWORD_TOO_LONG_MESSAGE, is_password_too_long
 from kingbus.base.inputs.text_files import TextFileError, read_normalized_text_file
 from kingbus.base.security.file_permissions import is_private_file, make_private_hint
 

@@ -13,9 +13,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol
 
-from kingbus.base.durable_files import open_with_mode_0640, sync_directory
 from kingbus.base.errors import KingbusError
-from kingbus.base.existence import path_exists
+from kingbus.base.files import open_with_mode_0640, path_exists, sync_directory
 from kingbus.mysql.binlog.gtid import GtidSet
 
 EXPORT_READ_BYTES: Final = 4 << 20

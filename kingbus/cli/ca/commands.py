@@ -50,7 +50,7 @@ def _derive_ca_from_local_cluster_key(file: Path) -> dict[str, str]:
     """Compute the cluster's CA certificate and fingerprint from the cluster key of the node whose configuration is in
     `file`, without contacting any node. Raises SecretError if the key cannot be read.
     """
-    from kingbus.base.security.authority_note import read_ca_generation_file
+    from kingbus.base.security.authority import read_ca_generation_file
     from kingbus.base.security.secrets import ClusterKeyring
     from kingbus.cluster.storage.layout import CERTIFICATE_AUTHORITY_FILE
 

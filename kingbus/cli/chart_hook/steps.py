@@ -11,7 +11,7 @@ from typing import Final
 
 from kingbus.admin.api.client import AdminApiError, AdminClient, NodeWaitingError, raise_if_waiting
 from kingbus.admin.api.client_tls import ClientTls
-from kingbus.base.durable_files import replace_file_atomically
+from kingbus.base.files import replace_file_atomically
 from kingbus.base.security.authority import all_ca_generations_pem
 from kingbus.base.security.secrets import ClusterKeyring, SecretError, read_token_file
 from kingbus.cli.chart_hook.kubernetes import Namespace

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import urlsplit
 
-from kingbus.base.durable_files import replace_file_atomically
+from kingbus.base.files import replace_file_atomically
 from kingbus.base.security.file_permissions import is_private_file, make_private_hint
 from kingbus.cli.common.cluster_identity import ClusterIdentity
 from kingbus.cli.common.errors import UsageError

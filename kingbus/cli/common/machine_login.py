@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from kingbus.base.errors import KingbusError
-from kingbus.base.existence import folder_exists
+from kingbus.base.files import folder_exists
 from kingbus.base.inputs.addresses import MemberUrl
 from kingbus.base.security.login_files import read_login_file
 from kingbus.base.security.secrets import Secret

@@ -8,10 +8,14 @@ from typing import TYPE_CHECKING
 
 import typer
 
-from kingbus.base.inputs.passwords import PASSWORD_TOO_LONG_MESSAGE, is_password_too_long
+from kingbus.base.inputs.logins import (
+    PASSWORD_IN_NAME_MESSAGE,
+    PASSWORD_TOO_LONG_MESSAGE,
+    is_password_too_long,
+    name_contains_password,
+)
 from kingbus.base.inputs.places import Place
 from kingbus.base.inputs.units import parse_duration, parse_whole_seconds
-from kingbus.base.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, name_contains_password
 from kingbus.base.inputs.values import parse_integer
 from kingbus.base.texts import is_valid_utf8
 from kingbus.cli.common.errors import UsageError, as_usage_error

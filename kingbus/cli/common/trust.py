@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 from kingbus.cli.common.errors import UsageError, as_usage_error
 
 if TYPE_CHECKING:
@@ -151,7 +151,7 @@ def _read_trusted_keys(file: Path, data_dir: Path | None) -> list[ClusterKeyring
 
     A node's own file begins with the current key. An operator's file begins with the next key until `key rotate`.
     """
-    from kingbus.base.security.authority_note import read_ca_generation_file
+    from kingbus.base.security.authority import read_ca_generation_file
     from kingbus.base.security.secrets import ClusterKeyring
     from kingbus.cluster.storage.layout import CERTIFICATE_AUTHORITY_FILE, CLUSTER_KEY_FILE
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from kingbus.base.background import run_in_daemon_thread
 from kingbus.base.errors import ConfigProblem
-from kingbus.base.existence import folder_exists
+from kingbus.base.files import folder_exists
 from kingbus.base.inputs.archive_locations import GCS
 from kingbus.base.inputs.units import format_size
 from kingbus.cli.common.errors import UsageError

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kingbus.base.errors import KingbusError
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 from kingbus.base.inputs.units import format_size
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import label_restore_summary_fields

@@ -14,7 +14,7 @@ import trio
 from google.protobuf.message import DecodeError
 
 from kingbus.base.errors import KingbusError
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 from kingbus.base.membership.cluster import Cluster
 from kingbus.base.membership.member import Member, normalize_url, normalize_urls
 from kingbus.base.pb import record_pb2

@@ -9,10 +9,10 @@ module must not depend on the Raft algorithm, or on what the state means.
 import time
 from collections.abc import Awaitable, Callable
 
-from kingbus.base.broadcast import BroadcastNotification
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
 from kingbus.base.membership.cluster import Cluster
+from kingbus.base.tasks import BroadcastNotification
 from kingbus.cluster.node.core import to_raft_conf_state
 from kingbus.cluster.node.machine import DurableRaftLog, SnapshotStateMachine, ThreadRunner
 from kingbus.cluster.node.status import SnapshotCatchUpProgress

@@ -7,7 +7,7 @@ Raft's safety. This module must not depend on how files are copied.
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from kingbus.base.broadcast import BroadcastNotification
+from kingbus.base.tasks import BroadcastNotification
 from kingbus.raft.types import Message, MessageType
 
 

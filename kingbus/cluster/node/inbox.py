@@ -6,7 +6,7 @@ the transport stops reading. This module must not depend on what the messages me
 
 from collections import deque
 
-from kingbus.base.broadcast import BroadcastNotification
+from kingbus.base.tasks import BroadcastNotification
 from kingbus.raft.types import Message
 
 INBOX_MESSAGES_MAX = 4096

@@ -16,13 +16,13 @@ from typing import Final
 
 import trio
 
-from kingbus.base.beat import next_aligned_wakeup_time
 from kingbus.base.membership.cluster import Cluster
 from kingbus.base.membership.errors import MembershipError
 from kingbus.base.membership.member import Member, check_member_name, normalize_url
 from kingbus.base.net.connection_limits import ConnectionLimiter, ConnectionSlot
 from kingbus.base.net.open_files import PortConnectionLimits
 from kingbus.base.pb import peer_pb2
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.cluster.node.discovery import PEER_QUERY_SECONDS_MAX, ask_if_empty
 from kingbus.transport.call import call_url
 from kingbus.transport.connection import Connection, Dial, name_of

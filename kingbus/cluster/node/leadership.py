@@ -5,7 +5,7 @@ applied all earlier commits. When leadership is lost, this flag is cleared befor
 task retries a proposal in between.
 """
 
-from kingbus.base.broadcast import BroadcastNotification
+from kingbus.base.tasks import BroadcastNotification
 
 
 class LeadershipTracker:

@@ -20,13 +20,12 @@ from collections.abc import Awaitable, Callable, Sequence
 import trio
 
 from kingbus.base import metrics
-from kingbus.base.beat import next_aligned_wakeup_time
-from kingbus.base.broadcast import BroadcastNotification
 from kingbus.base.crc import crc32
 from kingbus.base.log import get_logger
 from kingbus.base.membership.cluster import Cluster
 from kingbus.base.membership.member import Member
 from kingbus.base.pb import record_pb2
+from kingbus.base.tasks import BroadcastNotification, next_aligned_wakeup_time
 from kingbus.cluster.node.append_task import RaftLogAppendTask
 from kingbus.cluster.node.apply_task import StateMachineApplyTask
 from kingbus.cluster.node.changes import apply_conf_change_entry

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from kingbus.base.broadcast import BroadcastNotification
+from kingbus.base.tasks import BroadcastNotification
 from kingbus.cluster.node.errors import NoLeaderError
 from kingbus.cluster.node.status import NodeSettings
 from kingbus.raft.raw_node import RawNode

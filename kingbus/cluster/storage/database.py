@@ -23,7 +23,7 @@ from threading import Condition
 
 from rocksdict import AccessType, BlockBasedOptions, Cache, Checkpoint, DBCompressionType, Options, Rdict, WriteBatch
 
-from kingbus.base.durable_files import make_directory_durably
+from kingbus.base.files import make_directory_durably
 from kingbus.base.log import get_logger
 from kingbus.cluster.storage.ballast import DiskBallastFile
 from kingbus.cluster.storage.database_errors import is_disk_full_error, translate_open_error, translate_operation_error

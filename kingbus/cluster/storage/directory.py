@@ -13,8 +13,7 @@ from pathlib import Path
 from typing import Self
 
 from kingbus.base.crc import crc32
-from kingbus.base.durable_files import replace_file_atomically
-from kingbus.base.existence import folder_exists, path_exists
+from kingbus.base.files import folder_exists, path_exists, replace_file_atomically
 from kingbus.base.texts import describe_json_error
 from kingbus.cluster.storage.crash_scan import has_incomplete_first_write, log_has_raft_state
 from kingbus.cluster.storage.errors import (

@@ -16,8 +16,8 @@ from pathlib import Path
 from threading import BoundedSemaphore, Lock
 from typing import Protocol
 
-from kingbus.base import durable_files
-from kingbus.base.existence import folder_exists
+from kingbus.base import files as durable_files
+from kingbus.base.files import folder_exists
 from kingbus.base.syscalls import read_from_page_cache
 from kingbus.cluster.storage import mounts
 from kingbus.cluster.storage.errors import DirectoryInUseError

@@ -18,7 +18,7 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 
 from kingbus.base.crc import crc32
-from kingbus.base.existence import folder_exists
+from kingbus.base.files import folder_exists
 from kingbus.base.pb import raft_pb2
 from kingbus.base.pb.record_pb2 import Members, RelayState, SnapshotData
 from kingbus.cluster.storage.crash_scan import find_log_segment_chain

@@ -8,7 +8,7 @@ import json
 import zlib
 from pathlib import Path
 
-from kingbus.base.existence import folder_exists, path_exists
+from kingbus.base.files import folder_exists, path_exists
 from kingbus.cluster.storage.errors import CorruptRecordError
 from kingbus.cluster.storage.files import (
     FileSystem,

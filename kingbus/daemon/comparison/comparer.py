@@ -14,10 +14,10 @@ from typing import Final
 import trio
 from google.protobuf.message import DecodeError
 
-from kingbus.base.broadcast import BroadcastNotification
 from kingbus.base.log import get_logger
 from kingbus.base.pb.peer_pb2 import LogDifference, LogDifferences, LogSummary
 from kingbus.base.problems import Problem
+from kingbus.base.tasks import BroadcastNotification
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.cluster.storage.directory import DataDirectory

@@ -5,9 +5,8 @@ from collections.abc import Iterator
 
 from kingbus.base.errors import ConfigProblem
 from kingbus.base.inputs.archive_locations import DIRECTORY, OBJECT_STORES
-from kingbus.base.inputs.logins import AWS_IAM_LOGIN
+from kingbus.base.inputs.logins import AWS_IAM_LOGIN, USER_CHARACTERS_MAX, USER_NAME_PATTERN
 from kingbus.base.inputs.units import format_duration, format_size
-from kingbus.base.inputs.user_names import USER_CHARACTERS_MAX, USER_NAME_PATTERN
 from kingbus.daemon.config.model import (
     SEGMENT_BYTES_MIN,
     ZSTD_LEVEL_DEFAULT,

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from kingbus.base.errors import ConfigProblem
 from kingbus.base.inputs.archive_locations import CREDENTIALS_FILE_BYTES_MAX, S3
-from kingbus.base.inputs.passwords import PASSWORD_TOO_LONG_MESSAGE, is_password_too_long
+from kingbus.base.inputs.logins import PASSWORD_TOO_LONG_MESSAGE, is_password_too_long
 from kingbus.base.inputs.text_files import TextFileError, read_normalized_text_file
 from kingbus.base.security.certificate_files import (
     CaCertificateBundle,

@@ -21,14 +21,14 @@ from kingbus.base.inputs.addresses import (
     validate_host_name,
 )
 from kingbus.base.inputs.archive_locations import ArchiveLocation
-from kingbus.base.inputs.table_patterns import TablePatterns
-from kingbus.base.inputs.units import format_size, parse_duration, parse_size
-from kingbus.base.inputs.user_names import (
+from kingbus.base.inputs.logins import (
     PASSWORD_IN_NAME_MESSAGE,
     USER_CHARACTERS_MAX,
     USER_NAME_PATTERN,
     name_contains_password,
 )
+from kingbus.base.inputs.table_patterns import TablePatterns
+from kingbus.base.inputs.units import format_size, parse_duration, parse_size
 from kingbus.base.inputs.values import (
     is_off_or_synonym,
     may_contain_password,

@@ -10,11 +10,11 @@ import trio
 
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.base import log
-from kingbus.base.beat import next_aligned_wakeup_time
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import FileNote
 from kingbus.base.problems import Problem, ProblemCode
 from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.daemon.configured.file_changes import FileChanges, Standing

@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable, Mapping
 import trio
 
 from kingbus.base import log
-from kingbus.base.beat import next_aligned_wakeup_time
 from kingbus.base.errors import KingbusError
 from kingbus.base.security.secrets import SecretError
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
 
 _log = log.get_logger("daemon")

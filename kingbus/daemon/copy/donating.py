@@ -15,8 +15,7 @@ from typing import Any, Final
 import trio
 
 from kingbus.base import log
-from kingbus.base.beat import next_aligned_wakeup_time
-from kingbus.base.broadcast import BroadcastNotification
+from kingbus.base.tasks import BroadcastNotification, next_aligned_wakeup_time
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.cluster.storage.copy.donor import FileCopyDonor

@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from kingbus.base.broadcast import BroadcastNotification
+from kingbus.base.tasks import BroadcastNotification
 from kingbus.cluster.storage.copy.errors import UnusableDonorError
 from kingbus.cluster.storage.copy.staging import FileRangeToFetch
 from kingbus.cluster.storage.errors import StorageError

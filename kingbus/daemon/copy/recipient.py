@@ -17,9 +17,8 @@ import trio
 from kingbus.admin.api.replies import CopyData
 from kingbus.base import log
 from kingbus.base.backoff import ExponentialBackoff
-from kingbus.base.beat import next_aligned_wakeup_time
 from kingbus.base.errors import KingbusError
-from kingbus.base.tasks import run_for_each
+from kingbus.base.tasks import next_aligned_wakeup_time, run_for_each
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.cluster.storage.at_rest import LogEncryptionKeyring

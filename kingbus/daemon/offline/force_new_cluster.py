@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from kingbus.base.errors import KingbusError
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 from kingbus.cluster.node.bootstrap import (
     emptied_directory_error,
     has_member_removed_marker,

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.base.errors import REPLACE_MEMBER_ADVICE, KingbusError
-from kingbus.base.existence import folder_exists, path_exists
+from kingbus.base.files import folder_exists, path_exists
 from kingbus.cluster.storage.at_rest import LogEncryptionKeyring
 from kingbus.cluster.storage.directory import DataDirectory
 from kingbus.cluster.storage.errors import StorageError

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import trio
 
-from kingbus.base.existence import folder_exists
+from kingbus.base.files import folder_exists
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.storage.layout import (
     IDENTITY_FILE,

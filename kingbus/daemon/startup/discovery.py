@@ -15,7 +15,7 @@ from kingbus.admin.keys.cluster_key import CLUSTER_KEY_RPC_METHOD as KEY_METHOD
 from kingbus.admin.status.cluster_status import EXIT_REPORT_RPC_METHOD, EXIT_REPORT_SECONDS_MAX
 from kingbus.base import log
 from kingbus.base.errors import KingbusError
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.net.sockets import open_listening_socket
 from kingbus.base.pb import peer_pb2

@@ -21,7 +21,7 @@ from kingbus.admin.api.validation import validated
 from kingbus.base import log
 from kingbus.base.api_types import NameToken, RemoveMember
 from kingbus.base.errors import KingbusError
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 from kingbus.base.inputs.addresses import Address, MemberUrl
 from kingbus.base.inputs.units import format_size
 from kingbus.base.membership.cluster import parse_initial_cluster

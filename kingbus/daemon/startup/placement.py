@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from kingbus.base import log
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 from kingbus.base.net import own_machine, sockets
 from kingbus.daemon.config.installed import NODE_CONFIG, RECEIPT, SOURCE_CA, is_closed_to_members, needs_all_addresses
 from kingbus.daemon.startup.options import NodeOptions

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from kingbus.base.existence import folder_exists, path_exists
+from kingbus.base.files import folder_exists, path_exists
 from kingbus.cluster.storage.layout import FILES_CREATED_BEFORE_JOINING
 
 

@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from kingbus.base import log
-from kingbus.base.existence import folder_exists, path_exists
+from kingbus.base.files import folder_exists, path_exists
 from kingbus.base.inputs.addresses import Address, MemberUrl
 from kingbus.base.net.sockets import open_listening_socket
 from kingbus.base.texts import format_shell_arguments

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from kingbus.base import log
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 from kingbus.base.inputs.addresses import MemberUrl
 from kingbus.base.membership.cluster import Cluster
 from kingbus.base.problems import Problem, ProblemCode

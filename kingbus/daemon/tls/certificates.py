@@ -11,8 +11,7 @@ from typing import Protocol
 from kingbus.base import metrics
 from kingbus.base.pb.command_pb2 import TlsOptions
 from kingbus.base.problems import Problem, ProblemCode
-from kingbus.base.security.authority import AuthorityLineage
-from kingbus.base.security.authority_note import write_ca_generation_file
+from kingbus.base.security.authority import AuthorityLineage, write_ca_generation_file
 from kingbus.base.security.certificate_files import CertificateError
 from kingbus.base.security.reloaded_files import CertificateState
 from kingbus.base.security.revocations import RevokedClientCertificates
@@ -128,7 +127,7 @@ class NodeCertificateManager:
 class AuthorityFileWriter:
     """Saves which generation of the cluster's certificate authority is current in a file of the data directory.
 
-    The file (see `authority_note`) is written only after a key rotation has replaced the cluster's first authority.
+    The file (see `authority`) is written only after a key rotation has replaced the cluster's first authority.
     """
 
     def __init__(self, path: Path, issuer: CertificateIssuer, runner: BlockingCallRunner) -> None:

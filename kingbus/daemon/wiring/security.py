@@ -9,7 +9,7 @@ from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.keys.listener_certificate import ListenerCertificate
 from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.service.operations import AdminOperationRegistry
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 from kingbus.base.net.sockets import bound_address
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.node.dial_back import verify_replacement_node_identity

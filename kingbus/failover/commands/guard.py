@@ -14,7 +14,7 @@ from typing import Annotated
 
 import typer
 
-from kingbus.base.existence import folder_exists
+from kingbus.base.files import folder_exists
 from kingbus.base.inputs.values import parse_comma_separated_list
 from kingbus.base.texts import add_channel_option_to_commands
 from kingbus.cli.common.any_member import ClusterConnection

@@ -11,9 +11,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from kingbus.base.durable_files import replace_file_atomically
 from kingbus.base.errors import KingbusError
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists, replace_file_atomically
 from kingbus.base.security.login_files import read_login_file
 from kingbus.cli.common import trust
 from kingbus.cli.common.any_member import MEMBER_REQUEST_SECONDS_MAX, ClusterConnection

@@ -13,8 +13,8 @@ from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
-from kingbus.base.durable_files import replace_file_atomically
 from kingbus.base.errors import KingbusError
+from kingbus.base.files import replace_file_atomically
 from kingbus.failover.guard.witness import SemiSyncEvidence
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 
 _PACKAGE_FOLDERS: Final = frozenset({"/usr/sbin", "/usr/bin", "/usr/libexec"})
 _PACKAGE_FILES: Final = ("/etc/my.cnf", "/etc/mysql/my.cnf")

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from kingbus.base.existence import folder_exists
+from kingbus.base.files import folder_exists
 
 _FOLDERS: Final = (
     "etc/systemd/system",

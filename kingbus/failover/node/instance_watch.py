@@ -13,12 +13,12 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.base.beat import next_aligned_wakeup_time
 from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import GuardFailure, SourceChoice, SourceConfig
 from kingbus.base.problems import Effect, Problem, ProblemCode, get_problem_kind
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.base.texts import (
     escape_and_truncate,
     format_instance_add_command,

@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.tasks import next_aligned_wakeup_time
 
 LEADERLESS_OUTAGE_SECONDS: Final = 10.0
 """A period without a Raft leader that lasts longer than this counts as a cluster outage. A shorter one is an ordinary

@@ -13,13 +13,11 @@ from typing import Final, Literal, cast, get_args
 
 import trio
 
-from kingbus.base.beat import next_aligned_wakeup_time
-from kingbus.base.broadcast import BroadcastNotification
 from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
 from kingbus.base.net import resolver
 from kingbus.base.problems import get_problem_kind
-from kingbus.base.tasks import run_for_each
+from kingbus.base.tasks import BroadcastNotification, next_aligned_wakeup_time, run_for_each
 from kingbus.cluster.node.fitness import SourceAccessLevel
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.failover.node.isolation import ConnectionTest, describe_isolation

@@ -10,8 +10,8 @@ from typing import Final
 
 import trio
 
-from kingbus.base.beat import next_aligned_wakeup_time
 from kingbus.base.delay import own_delay
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.failover.node.probe import SourceLivenessProbe, SourceProbeResult
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.source.spare import SPARE_PING_INTERVAL_SECONDS

@@ -10,8 +10,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import IO
 
-from kingbus.base.durable_files import sync_directory
 from kingbus.base.errors import KingbusError
+from kingbus.base.files import sync_directory
 from kingbus.failover.rejoin.confirmation import UnreplicatedCommitCollector
 from kingbus.failover.rejoin.sets import SharedAndUnreplicatedGtids
 from kingbus.mysql.binlog.errors import MalformedEventError

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from kingbus.base.errors import KingbusError
-from kingbus.base.existence import regular_file_exists
+from kingbus.base.files import regular_file_exists
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import escape_and_truncate
 from kingbus.mysql.servers.server import OperatorAccount

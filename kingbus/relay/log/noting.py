@@ -16,9 +16,9 @@ from typing import Final, Protocol
 import trio
 
 from kingbus.base import metrics
-from kingbus.base.beat import next_aligned_wakeup_time
 from kingbus.base.log import get_logger
 from kingbus.base.pb.record_pb2 import BatchRow, FileRow, Span
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.cluster.storage.errors import CorruptRecordError, FatalStorageError, StorageError
 from kingbus.raft.errors import CompactedError, UnavailableError
 from kingbus.relay.log.channel_log import ChannelBinlogReader

@@ -18,12 +18,12 @@ from typing import Final, Protocol
 
 import trio
 
-from kingbus.base.broadcast import BroadcastNotification
 from kingbus.base.errors import REPLACE_MEMBER_ADVICE, KingbusError
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import Channel, Command
 from kingbus.base.pb.record_pb2 import BatchRow, FileRow, Members
 from kingbus.base.pb.record_pb2 import RelayState as StateRecord
+from kingbus.base.tasks import BroadcastNotification
 from kingbus.cluster.node.machine import CommittedEntryBatch, ThreadRunner
 from kingbus.cluster.storage.state_store import StateDatabaseWrite
 from kingbus.raft.types import Entry, EntryType

@@ -18,10 +18,10 @@ from typing import Any, Final, Protocol
 import trio
 
 from kingbus.base import log, metrics
-from kingbus.base.beat import next_aligned_wakeup_time
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import Command, PackNames, Purge
 from kingbus.base.pb.record_pb2 import FileRow
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.log.proposals import ProposingRaftNode, propose_and_wait_until_applied
 from kingbus.relay.retention.backpressure import Backpressure

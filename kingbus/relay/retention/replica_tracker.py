@@ -13,8 +13,8 @@ from typing import Any, Final
 import trio
 
 from kingbus.base import log
-from kingbus.base.beat import next_aligned_wakeup_time
 from kingbus.base.errors import KingbusError
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.relay.retention.connectors import Connector, choose_name
 from kingbus.relay.retention.departures import REFUSAL_BINLOG_PURGED, ReplicaDisconnect
 from kingbus.relay.retention.protocols import MemberRpcClient, PurgeableChannel, find_channel_by_number

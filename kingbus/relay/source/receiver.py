@@ -37,14 +37,12 @@ import trio
 
 from kingbus.base import log, metrics
 from kingbus.base.backoff import ExponentialBackoff
-from kingbus.base.beat import next_aligned_wakeup_time
-from kingbus.base.broadcast import BroadcastNotification
 from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import SourceConfig
 from kingbus.base.problems import DISK_RESERVE_FULL_TEXT, Problem, ProblemCode, get_problem_kind
 from kingbus.base.security.secrets import ClusterKeyring
-from kingbus.base.tasks import race
+from kingbus.base.tasks import BroadcastNotification, next_aligned_wakeup_time, race
 from kingbus.base.texts import add_channel_option_to_commands
 from kingbus.mysql.binlog.errors import DuplicateReplicaIdError, SourceStreamError, UpstreamGapError
 from kingbus.mysql.binlog.ingest import EVENT_BATCH_TARGET_BYTES

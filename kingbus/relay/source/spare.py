@@ -16,12 +16,11 @@ from typing import Final
 import trio
 
 from kingbus.base import log, metrics
-from kingbus.base.beat import next_aligned_wakeup_time
-from kingbus.base.broadcast import BroadcastNotification
 from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import SourceConfig
 from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.tasks import BroadcastNotification, next_aligned_wakeup_time
 from kingbus.mysql.servers.connection import SourceConnection
 from kingbus.mysql.servers.errors import (
     ReplicationImpossibleError,

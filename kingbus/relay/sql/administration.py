@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
-from kingbus.base.inputs.user_names import PASSWORD_IN_NAME_MESSAGE, name_contains_password
+from kingbus.base.inputs.logins import PASSWORD_IN_NAME_MESSAGE, name_contains_password
 from kingbus.mysql.protocol.errors import (
     invalid_source_option_error,
     no_such_channel_error,

@@ -6,7 +6,7 @@ The line is built from the parsed statement, not from its text, so it contains o
 from collections.abc import Mapping
 from typing import Final
 
-from kingbus.base.inputs.user_names import mask_password_in_name, mask_passwords_in_text
+from kingbus.base.inputs.logins import mask_password_in_name, mask_passwords_in_text
 from kingbus.base.texts import escape_and_truncate
 from kingbus.mysql.protocol.errors import MySQLError
 from kingbus.mysql.protocol.resultset import CellValue

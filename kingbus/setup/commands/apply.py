@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.base.errors import KingbusError
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 from kingbus.base.texts import quote_shell_word
 from kingbus.cli.common.options import TokenFileOption
 from kingbus.cli.common.outcomes import ExitCode, ask

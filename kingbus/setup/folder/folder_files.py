@@ -12,8 +12,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from kingbus.base.durable_files import replace_file_atomically, sync_directory
-from kingbus.base.existence import folder_exists, path_exists
+from kingbus.base.files import folder_exists, path_exists, replace_file_atomically, sync_directory
 from kingbus.setup.folder.bundle import BYTES_MAX
 from kingbus.setup.folder.site import SetupError
 

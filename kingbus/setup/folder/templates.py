@@ -7,7 +7,7 @@ from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
 
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 from kingbus.base.inputs.addresses import Address
 from kingbus.setup.folder.site import PROXY_FILE, SetupError, Site
 

@@ -14,8 +14,13 @@ from urllib.parse import urlsplit
 
 from kingbus import __version__
 from kingbus.admin.api.client_tls import ClientTls
-from kingbus.base.durable_files import make_directory_durably, replace_file_atomically, sync_directory
-from kingbus.base.existence import folder_exists, path_exists
+from kingbus.base.files import (
+    folder_exists,
+    make_directory_durably,
+    path_exists,
+    replace_file_atomically,
+    sync_directory,
+)
 from kingbus.base.inputs.addresses import DEFAULT_LISTENER_PORT
 from kingbus.base.security.authority import all_ca_generations_pem
 from kingbus.base.security.login_files import LoginFile, read_login_file

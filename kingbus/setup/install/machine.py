@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from kingbus.base.existence import folder_exists, regular_file_exists
+from kingbus.base.files import folder_exists, regular_file_exists
 from kingbus.setup.folder.site import SetupError
 from kingbus.setup.install.services import NODE, NODE_DATA
 

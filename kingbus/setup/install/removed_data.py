@@ -8,8 +8,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from kingbus.base.durable_files import make_directory_durably, sync_directory
-from kingbus.base.existence import path_exists
+from kingbus.base.files import make_directory_durably, path_exists, sync_directory
 from kingbus.cluster.storage.files import LocalFileSystem
 from kingbus.cluster.storage.layout import FILES_CREATED_AS_MEMBER, IDENTITY_FILE, LOCK_FILE, NODE_REMOVED_MARKER_FILE
 

@@ -20,7 +20,6 @@ from kingbus.admin.status.cluster_status import STATUS_RPC_METHOD as STATUS_METH
 from kingbus.admin.status.history import HISTORY_RPC_METHOD as HISTORY_METHOD
 from kingbus.admin.status.node_health import NodeHealthCallbacks
 from kingbus.archive.errors import ArchiveEncryptionKeyError
-from kingbus.base.broadcast import BroadcastNotification
 from kingbus.base.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.base.membership.member import Member, derive_member_id
 from kingbus.base.metrics import ReceiverMetrics
@@ -29,6 +28,7 @@ from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.base.problems import Problem
 from kingbus.base.security.authority import AuthorityLineage, TrustedAuthorities
 from kingbus.base.security.secrets import ClusterKeyring
+from kingbus.base.tasks import BroadcastNotification
 from kingbus.cluster.node.errors import JoiningNodeUnreachableError, NotLeaderError
 from kingbus.cluster.node.lag import MemberLag
 from kingbus.cluster.node.status import NodeStatus, PeerStatus, SnapshotCatchUpProgress

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.base.durable_files import make_directory_durably, replace_file_atomically
+from kingbus.base.files import make_directory_durably, replace_file_atomically
 
 
 def test_replace_file_sets_the_mode_and_leaves_no_temporary_file(tmp_path: Path) -> None:

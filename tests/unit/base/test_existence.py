@@ -4,7 +4,7 @@ import errno
 
 import pytest
 
-from kingbus.base.existence import folder_exists, path_exists, regular_file_exists
+from kingbus.base.files import folder_exists, path_exists, regular_file_exists
 
 CHECKS = (path_exists, folder_exists, regular_file_exists)
 

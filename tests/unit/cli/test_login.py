@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 from kingbus.admin.api.client_tls import ClientTls
-from kingbus.base.security.authority import ClusterCertificateAuthority, TrustedAuthorities
-from kingbus.base.security.authority_note import write_ca_generation_file
+from kingbus.base.security.authority import ClusterCertificateAuthority, TrustedAuthorities, write_ca_generation_file
 from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.cli.common import logins
 from kingbus.cli.common.logins import StoredClusterLogin

@@ -13,7 +13,7 @@ from itertools import islice, takewhile
 from pathlib import Path
 from typing import Final
 
-from kingbus.base.existence import path_exists
+from kingbus.base.files import path_exists
 from kingbus.base.inputs.units import format_size
 from kingbus.cluster.storage.at_rest import LogEncryptionKeyring
 from kingbus.cluster.storage.copy.errors import DamagedCopyError, UnusableDonorError, translate_os_errors

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 import trio
 
 from kingbus.admin.api.errors import NotFoundError, no_leader
-from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.failover.node.promotions import WRITABILITY_UNKNOWN_TEXT
 from kingbus.failover.node.proxies.primary_reads import PrimaryReads, Verdict
 from kingbus.failover.node.proxies.routes import NO_ROUTE, Follower, choose_route

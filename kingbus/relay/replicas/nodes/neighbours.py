@@ -15,9 +15,9 @@ from typing import Any, Final, Protocol
 
 import trio
 
-from kingbus.base.beat import next_aligned_wakeup_time
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.relay.retention.protocols import MemberRpcClient
 
 _log = get_logger("binlog_server")

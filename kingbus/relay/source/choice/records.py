@@ -8,9 +8,9 @@ from functools import partial
 from typing import Final
 
 from kingbus.base import log
-from kingbus.base.broadcast import BroadcastNotification
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import AcceptGap, Command, HistoryDiffers, SourceChoice, SourceConfig, SourceCopy
+from kingbus.base.tasks import BroadcastNotification
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.servers.copies import Copy

@@ -14,10 +14,10 @@ from typing import Final
 import trio
 
 from kingbus.base import log
-from kingbus.base.beat import next_aligned_wakeup_time
 from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
 from kingbus.base.problems import Effect, Problem, ProblemCode
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.servers.connection import SourceConnection

@@ -13,10 +13,10 @@ from typing import Final
 import trio
 
 from kingbus.base import log
-from kingbus.base.broadcast import BroadcastNotification
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
 from kingbus.base.problems import Effect, Problem, ProblemCode
+from kingbus.base.tasks import BroadcastNotification
 from kingbus.base.texts import format_promotion_command, format_source_rejoin_command
 from kingbus.mysql.servers.errors import SourceRefusedError
 from kingbus.mysql.servers.group import candidate_source_addresses, list_stored_group_members

@@ -8,8 +8,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
-from kingbus.base.broadcast import BroadcastNotification
 from kingbus.base.pb.record_pb2 import FileRow
+from kingbus.base.tasks import BroadcastNotification
 from kingbus.cluster.storage.errors import CorruptRecordError
 from kingbus.mysql.statements.redefinitions import Redefinition
 from kingbus.relay.log.channel_log import ChannelBinlogReader

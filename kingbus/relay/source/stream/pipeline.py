@@ -8,8 +8,8 @@ from collections import deque
 
 import trio
 
-from kingbus.base.broadcast import BroadcastNotification
 from kingbus.base.errors import KingbusError
+from kingbus.base.tasks import BroadcastNotification
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.log.proposals import Proposal, ProposingRaftNode
 from kingbus.relay.source.stream.acknowledger import SemiSyncAckSender

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from kingbus.base.delay.cpu_wait import read_waited_seconds
+from kingbus.base.delay.starvation import read_waited_seconds
 from tests.support.waiting import wait_for
 
 

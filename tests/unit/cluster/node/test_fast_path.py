@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock, wait_all_tasks_blocked
 
-from kingbus.base.beat import next_aligned_wakeup_time
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.base.threads import CONSECUTIVE_SLOW_LOG_WRITES_MAX, RaftLogWriterThread
 from kingbus.cluster.node.fast_path import FAST_PATH_ENTRY_BYTES_MAX, FAST_PATH_QUEUED_APPENDS_MAX, NO_REPLICAS_ACK_FLAG
 from kingbus.cluster.storage.errors import DiskFullError, FatalStorageError

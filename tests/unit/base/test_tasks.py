@@ -4,7 +4,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from kingbus.base.beat import next_aligned_wakeup_time, sleep_until_changed
+from kingbus.base.tasks import next_aligned_wakeup_time, sleep_until_changed
 
 
 @pytest.mark.parametrize("seconds", [0.1, 0.5, 1.0])

@@ -1,14 +1,45 @@
-"""Writes small files and directories so that they survive a crash.
+"""Asks whether a file is there, and writes small files and directories so that they survive a crash.
+
+The questions raise OSError if the answer is unknown. `Path.exists`, `Path.is_dir` and `Path.is_file` answer False after
+any error. A failing disk, a stale mount or a closed folder would then pass for an empty archive, or for a data
+directory without its marker files.
 
 A file is replaced as a whole: after a crash at any moment, either the old or the new file is there. This module must
 not depend on what a file contains.
 """
 
+import errno
 import os
+import stat
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
-from kingbus.base.existence import path_exists
+_NOTHING_THERE: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ELOOP})
+
+
+def path_exists(path: Path) -> bool:
+    return _read_mode(path) is not None
+
+
+def folder_exists(path: Path) -> bool:
+    return stat.S_ISDIR(_read_mode(path) or 0)
+
+
+def regular_file_exists(path: Path) -> bool:
+    return stat.S_ISREG(_read_mode(path) or 0)
+
+
+def _read_mode(path: Path) -> int | None:
+    """Return the mode of what the path leads to, or None if it leads to nothing."""
+    try:
+        return path.stat().st_mode
+    except ValueError:  # No file can have this name.
+        return None
+    except OSError as error:
+        if error.errno in _NOTHING_THERE:
+            return None
+        raise
 
 
 def replace_file_atomically(path: Path, data: bytes, *, mode: int, temporary_suffix: str = "new") -> None:
