@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from kingbus.failover.guard import rule
 from kingbus.failover.guard.witness import CommitSafety, SemiSyncEvidence
+from kingbus.mysql.servers.facts import ServerDurabilityReport
 from kingbus.relay.state import instances, suspects
 from tests.failover_search.search import Search, Violation
 from tests.failover_search.world import REAL_RULES, Rules, Scenario, note_sighting
@@ -95,7 +96,7 @@ def about_suspects() -> Iterator[Mutant]:
     yield Mutant("stays_closed", line, "a suspect source that starts read-only is lost", rules)
 
 
-def _note_changed_sighting(changes: dict[str, Any], record: bytes, sighting: suspects.ServerDurabilityReport) -> bytes:
+def _note_changed_sighting(changes: dict[str, Any], record: bytes, sighting: ServerDurabilityReport) -> bytes:
     return note_sighting(record, replace(sighting, **changes))
 
 

@@ -11,6 +11,7 @@ from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.base.texts import format_source_reseeded_command
 from kingbus.failover.node.suspect_advice import Completeness, possible_row_loss_problem
 from kingbus.failover.shared.sightings import build_server_observation
+from kingbus.mysql.servers.facts import ShutdownKind
 from kingbus.relay.state import suspects
 from tests.failover_search import mysql, relay
 from tests.failover_search.world import EARLIER_START, NAMES, OTHER_START, OURS, SERVERS, Rules, Step, World
@@ -31,7 +32,7 @@ def report(world: World, server: int) -> World:
 def _noted(rules: Rules, record: bytes, seen: mysql.Appearance) -> bytes:
     sighting = build_server_observation(mysql.facts_of(seen), OURS)
     if suspects.needs_check_for_crash(suspects.find_server_record(relay.parsed(record), sighting.identity), sighting):
-        shutdown: suspects.ShutdownKind = "crash" if seen.server.has_unseen_crash else "orderly"
+        shutdown: ShutdownKind = "crash" if seen.server.has_unseen_crash else "orderly"
         sighting = replace(sighting, shutdown=shutdown)
     return rules.note_sighting(record, sighting)
 

@@ -10,6 +10,7 @@ from kingbus.failover.guard import readiness, rule
 from kingbus.failover.guard.witness import CommitSafety, SemiSyncEvidence
 from kingbus.failover.promotion.observations import PromotionStepKind
 from kingbus.failover.shared.observations import PromotionRecord
+from kingbus.mysql.servers.facts import ServerDurabilityReport
 from kingbus.relay.state import instances, suspects
 from kingbus.relay.state.failover_obstacles import FailoverObstacle
 
@@ -38,7 +39,7 @@ OTHER_START: Final = 3
 """Stands for a second earlier start, where two notes were about different ones."""
 
 
-def note_sighting(record: bytes, sighting: suspects.ServerDurabilityReport) -> bytes:
+def note_sighting(record: bytes, sighting: ServerDurabilityReport) -> bytes:
     """Apply the real function to a serialized record, and drop the counter of marks."""
     choice = SourceChoice.FromString(record)
     suspects.note_sighting(choice, sighting)
@@ -52,7 +53,7 @@ class Rules(NamedTuple):
 
     decide: Callable[..., rule.Action]
     tend: Callable[..., rule.GuardAction]
-    note_sighting: Callable[[bytes, suspects.ServerDurabilityReport], bytes] = note_sighting
+    note_sighting: Callable[[bytes, ServerDurabilityReport], bytes] = note_sighting
     stays_closed: Callable[[SourceChoice], bool] = instances.stays_closed
     assess: Callable[..., tuple[CommitSafety, str]] = SemiSyncEvidence.assess
     note_view: Callable[..., SemiSyncEvidence] = SemiSyncEvidence.updated_with_safe_view

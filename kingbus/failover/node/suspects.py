@@ -21,6 +21,7 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.base.texts import escape_and_truncate
 from kingbus.failover.node import filtered_replicas
+from kingbus.mysql.servers.facts import ServerDurabilityReport
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.sighting import add_crash_evidence_from_binlogs, read_row_loss_risk_factors
 from kingbus.relay.accounts.roles import AdminApiRole
@@ -35,7 +36,6 @@ from kingbus.relay.state.filtered_replicas import get_table_filter_user
 from kingbus.relay.state.instances import ROLE_SEEDING
 from kingbus.relay.state.suspects import (
     SUSPECT_REASON_CHARS_MAX,
-    ServerDurabilityReport,
     TableComparisonResult,
     describe_data_loss_risk,
     find_server_record,

@@ -12,11 +12,10 @@ from typing import Final, cast
 
 from kingbus.base.api_types import ServerSighting, SightingData
 from kingbus.failover.shared.member import ClusterConnection
-from kingbus.mysql.servers.facts import DatabaseServerFacts
+from kingbus.mysql.servers.facts import DatabaseServerFacts, ServerDurabilityReport
 from kingbus.mysql.servers.server import AdminServerConnection
 from kingbus.mysql.servers.sighting import RowLossRiskFactors, add_crash_evidence_from_binlogs
 from kingbus.relay.source.choice.fitness import channel_connects_to
-from kingbus.relay.state.suspects import ServerDurabilityReport
 
 API_REQUEST_SECONDS_MAX: Final = 5.0
 _OBSERVATION_RESEND_SECONDS: Final = 10.0

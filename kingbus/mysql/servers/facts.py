@@ -4,7 +4,7 @@ values. The module `read_facts` reads them.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, Literal, TypeAlias
 
 from kingbus.base.errors import KingbusError
 from kingbus.mysql.binlog.gtid import GtidSet
@@ -158,3 +158,32 @@ class DatabaseServerFacts:
         """
         facts: DatabaseServerFacts = json_form.dataclass_from_json(cls, data)
         return facts
+
+
+ShutdownKind: TypeAlias = Literal["orderly", "last-orderly", "crash", "unproven"]
+"""How a database server was shut down since kingbus last saw the server. `last-orderly` means that the latest shutdown
+was clean but earlier shutdowns are unknown, and `unproven` that no sign of a clean shutdown was found.
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerDurabilityReport:
+    """A report of a database server's start time, flush settings and replication filters, from which kingbus decides
+    whether the server may have lost rows.
+
+    `started` is 0 if the server does not tell.
+    `omissions` is None if no replication channel was seen on the server. `shutdown` says how the server was shut down
+    since its recorded start, if that was checked. `ServerRecord` in `pb/command.proto` describes the other fields.
+    """
+
+    identity: str
+    address: str
+    started: int
+    lax_flushing: str = ""
+    omissions: str | None = None
+    binlog: str = ""
+    shutdown: ShutdownKind | None = None
+    orderly_shutdowns: int = 0
+    """With `last-orderly`: how many of the latest shutdowns were clean, if more than one."""
+    apply_error: int = 0
+    """The error at which the applier was seen stopped, if it proves that the data differs."""

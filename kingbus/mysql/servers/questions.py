@@ -50,6 +50,7 @@ from kingbus.mysql.servers.reserved_connection import build_thread_pool_lockout_
 from kingbus.mysql.servers.semi_sync import SEMI_SYNC_VARIABLE_PREFIX, parse_semi_sync_state
 from kingbus.mysql.servers.server_info import (
     BINLOG_FILTER_NAMES,
+    VARIABLES_READ_FROM_SOURCE,
     ReplicationState,
     SourceInfo,
     SourcePollResult,
@@ -58,7 +59,6 @@ from kingbus.mysql.servers.server_info import (
     parse_gtid_owned,
 )
 from kingbus.mysql.servers.wire.driver_errors import translate_pymysql_error
-from kingbus.relay.sql.system_variables import VARIABLES_READ_FROM_SOURCE
 
 STANDBY_WAIT_TIMEOUT_SECONDS: Final = 900
 """The `wait_timeout` for the idle connection that each node keeps open to the source in case new logins fail. If the

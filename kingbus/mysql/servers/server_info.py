@@ -15,6 +15,28 @@ from kingbus.mysql.servers.disk_counters import DiskCounters
 from kingbus.mysql.servers.group import ReplicationGroup
 from kingbus.mysql.servers.semi_sync import SemiSyncState
 
+VARIABLES_READ_FROM_SOURCE: Final[dict[str, str | int]] = {
+    "binlog_direct_non_transactional_updates": "OFF",
+    "binlog_format": "ROW",
+    "binlog_order_commits": "ON",
+    "binlog_row_image": "FULL",
+    "binlog_row_metadata": "MINIMAL",
+    "binlog_row_value_options": "",
+    "binlog_rows_query_log_events": "OFF",
+    "binlog_transaction_compression": "OFF",
+    "character_set_server": "utf8mb4",
+    "collation_server": "utf8mb4_0900_ai_ci",
+    "default_storage_engine": "InnoDB",
+    "explicit_defaults_for_timestamp": "ON",
+    "log_bin_use_v1_row_events": "OFF",
+    "lower_case_file_system": "OFF",
+    "lower_case_table_names": 0,
+    "max_binlog_size": 1 << 30,
+}
+"""The system variables whose values the relay reads from the source when it connects, and then reports as its own.
+Until then it reports these defaults of MySQL.
+"""
+
 DEFAULT_SOURCE_TIMEOUT_SECONDS: Final = 60
 """The timeout for each step of the login and for each answer, unless `connect-timeout` is set. It equals the default of
 a replica's `replica_net_timeout`.

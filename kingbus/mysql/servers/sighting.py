@@ -10,10 +10,10 @@ from itertools import dropwhile
 from typing import Any, Final
 
 from kingbus.base.texts import escape_and_truncate
+from kingbus.mysql.servers.facts import ServerDurabilityReport, ShutdownKind
 from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.mysql.servers.reader import ServerQueries
 from kingbus.mysql.servers.replica_status import ReplicaStatus
-from kingbus.relay.state.suspects import ServerDurabilityReport, ShutdownKind
 
 _REPLICATION_FILTER_VARIABLES: Final = (
     *("replicate_do_db", "replicate_do_table", "replicate_wild_do_table", "replicate_rewrite_db"),

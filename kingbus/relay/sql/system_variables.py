@@ -25,6 +25,7 @@ from kingbus.mysql.protocol.errors import (
 from kingbus.mysql.protocol.memory import Share, variable_value_memory_bytes
 from kingbus.mysql.protocol.resultset import CellValue
 from kingbus.mysql.protocol.versions import parse_server_version
+from kingbus.mysql.servers.server_info import VARIABLES_READ_FROM_SOURCE
 
 
 class SystemVariableValueProvider(Protocol):
@@ -152,39 +153,28 @@ def _session(value: CellValue) -> SystemVariableDefinition:
 
 
 SYSTEM_VARIABLE_DEFINITIONS: Final[Mapping[str, SystemVariableDefinition]] = {
+    **{name: _define_variable_read_from_source(value) for name, value in VARIABLES_READ_FROM_SOURCE.items()},
     "auto_increment_increment": _session(1),
     "auto_increment_offset": _session(1),
     "autocommit": _session("ON"),
     "big_tables": _session("OFF"),
     "binlog_checksum": _define_relay_computed_variable(lambda properties: properties.binlog_checksum),
-    "binlog_direct_non_transactional_updates": _define_variable_read_from_source("OFF"),
     "binlog_encryption": _define_constant_variable("OFF"),
     "binlog_expire_logs_seconds": _define_constant_variable(0),
-    "binlog_format": _define_variable_read_from_source("ROW"),
-    "binlog_order_commits": _define_variable_read_from_source("ON"),
-    "binlog_row_image": _define_variable_read_from_source("FULL"),
-    "binlog_row_metadata": _define_variable_read_from_source("MINIMAL"),
-    "binlog_row_value_options": _define_variable_read_from_source(""),
-    "binlog_rows_query_log_events": _define_variable_read_from_source("OFF"),
-    "binlog_transaction_compression": _define_variable_read_from_source("OFF"),
     "character_set_client": _session("utf8mb4"),
     "character_set_connection": _session("utf8mb4"),
     "character_set_database": _session("utf8mb4"),
     "character_set_results": _session("utf8mb4"),
-    "character_set_server": _define_variable_read_from_source("utf8mb4"),
     "character_set_system": _define_constant_variable("utf8mb3"),
     "collation_connection": _session("utf8mb4_0900_ai_ci"),
     "collation_database": _session("utf8mb4_0900_ai_ci"),
-    "collation_server": _define_variable_read_from_source("utf8mb4_0900_ai_ci"),
     "completion_type": _session("NO_CHAIN"),
-    "default_storage_engine": _define_variable_read_from_source("InnoDB"),
     "enforce_gtid_consistency": _restrict_variable_to_mysql(
         _define_relay_computed_variable(lambda properties: "ON" if properties.gtid_mode == "ON" else "OFF")
     ),
     "error_count": _define_constant_variable(0),
     "event_scheduler": _mark_variable_as_enum(_define_constant_variable("OFF")),
     "expire_logs_days": _define_constant_variable(0),
-    "explicit_defaults_for_timestamp": _define_variable_read_from_source("ON"),
     "foreign_key_checks": _session("ON"),
     "general_log": _define_constant_variable("OFF"),
     "group_concat_max_len": _session(1024),
@@ -238,14 +228,10 @@ SYSTEM_VARIABLE_DEFINITIONS: Final[Mapping[str, SystemVariableDefinition]] = {
     "lock_wait_timeout": _session(31536000),
     "log_bin": _define_constant_variable("ON"),
     "log_bin_basename": _define_constant_variable(""),
-    "log_bin_use_v1_row_events": _define_variable_read_from_source("OFF"),
     "log_replica_updates": _define_constant_variable("ON"),
     "log_slave_updates": _define_constant_variable("ON"),
-    "lower_case_file_system": _define_variable_read_from_source("OFF"),
-    "lower_case_table_names": _define_variable_read_from_source(0),
     "master_info_repository": _restrict_to_mysql_before_8_3(_define_constant_variable("TABLE")),
     "max_allowed_packet": _session(16 << 20),
-    "max_binlog_size": _define_variable_read_from_source(1 << 30),
     "max_connections": _define_constant_variable(0),
     "max_execution_time": _session(0),
     "net_buffer_length": _session(16384),
@@ -307,12 +293,6 @@ SYSTEM_VARIABLE_DEFINITIONS: Final[Mapping[str, SystemVariableDefinition]] = {
     "wait_timeout": _session(28800),
     "warning_count": _define_constant_variable(0),
 }
-
-VARIABLES_READ_FROM_SOURCE: Final = tuple(
-    name for name, variable in SYSTEM_VARIABLE_DEFINITIONS.items() if variable.origin is VariableOrigin.SOURCE
-)
-"""The system variables whose values the relay reads from the source when it connects, and then reports as its own."""
-
 
 _TLS_SUPPORT_VARIABLES: Final = frozenset({"have_openssl", "have_ssl"})
 

@@ -8,10 +8,11 @@ The mark outlives a restart, a new address and `kingbus instance remove`. The fu
 
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import Final, Literal, TypeAlias
+from typing import Final
 
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import ServerRecord, SourceChoice
+from kingbus.mysql.servers.facts import ServerDurabilityReport
 from kingbus.relay.state.ahead_readers import forget_ahead_reader, has_diverged
 from kingbus.relay.state.choice import decode_optional_gtid_set, remove_matching_entries
 from kingbus.relay.state.filtered_replicas import get_table_filter_user
@@ -40,11 +41,6 @@ crashed. The warning blocks the server's promotion, but is no permanent mark, be
 clear the warning.
 """
 
-ShutdownKind: TypeAlias = Literal["orderly", "last-orderly", "crash", "unproven"]
-"""How a database server was shut down since kingbus last saw the server. `last-orderly` means that the latest shutdown
-was clean but earlier shutdowns are unknown, and `unproven` that no sign of a clean shutdown was found.
-"""
-
 
 class SuspicionKind(Enum):
     """Why a server is suspect, as far as the advice depends on it."""
@@ -69,29 +65,6 @@ def classify_suspicion(reason: str) -> SuspicionKind:
 
 class TooManySuspectServersError(KingbusError):
     """Raised when the list of server records is full, and every server in it is still in use."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ServerDurabilityReport:
-    """A report of a database server's start time, flush settings and replication filters, from which kingbus decides
-    whether the server may have lost rows.
-
-    `started` is 0 if the server does not tell.
-    `omissions` is None if no replication channel was seen on the server. `shutdown` says how the server was shut down
-    since its recorded start, if that was checked. `ServerRecord` in `pb/command.proto` describes the other fields.
-    """
-
-    identity: str
-    address: str
-    started: int
-    lax_flushing: str = ""
-    omissions: str | None = None
-    binlog: str = ""
-    shutdown: ShutdownKind | None = None
-    orderly_shutdowns: int = 0
-    """With `last-orderly`: how many of the latest shutdowns were clean, if more than one."""
-    apply_error: int = 0
-    """The error at which the applier was seen stopped, if it proves that the data differs."""
 
 
 def find_server_record(choice: SourceChoice, identity: str, address: str = "") -> ServerRecord:

@@ -6,6 +6,7 @@ import pytest
 
 from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.servers.facts import ServerDurabilityReport
 from kingbus.relay.state import suspects
 from kingbus.relay.state.choice import REASON_FAILOVER, build_record_for_new_source, record_gtids_skipped_in_restore
 from kingbus.relay.state.instances import (
@@ -17,7 +18,6 @@ from kingbus.relay.state.instances import (
     stays_closed,
 )
 from kingbus.relay.state.suspects import (
-    ServerDurabilityReport,
     TableComparisonResult,
     find_server_record,
     get_reason_rows_may_differ,
