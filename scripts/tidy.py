@@ -26,9 +26,9 @@ PURE = (
     *(f"mysql.{name}" for name in ("protocol", "binlog", "statements")),
     *(f"mysql.servers.{name}" for name in ("dialect", "facts", "json_form", "privileges", "replica_status")),
     "mysql.servers.semi_sync",
-    *(f"relay.{name}" for name in ("state", "filtering", "source.choice.fitness", "source.choice.reasons")),
+    *(f"relay.{name}" for name in ("state", "filtering", "source.choice.ranking")),
     "admin.health",
-    "failover.guard.rule",
+    *(f"failover.{name}" for name in ("fitness", "likeness", "guard.reasons", "guard.rule")),
 )
 """These decide, and know no sockets, files or clocks."""
 TAKES_A_GENERATOR = "raft.config"
@@ -37,6 +37,8 @@ IN_A_NODE = (
     *(f"archive.{name}" for name in ("errors", "store", "files", "stores")),
     "recover.plan",
     "recover.search",
+    "failover.fitness",
+    "failover.likeness",
     *(f"{name}.node" for name in FEATURES),
 )
 """What the features run in a node. It imports no procedure or command, as a node never holds an operator's login."""

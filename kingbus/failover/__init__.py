@@ -5,6 +5,8 @@ never run it. A procedure returns a report; its command in `commands/` parses th
 
 | module | contains |
 |---|---|
+| `fitness` | whether a server could be promoted now |
+| `likeness` | how a candidate's settings and accounts differ from the source's, by a guard's report |
 | `promotion/` | makes a replica the source |
 | `rejoin/` | makes a former source, or a fresh copy, a replica |
 | `adoption/` | moves a replica or a restored backup under the relay |

@@ -5,11 +5,12 @@ from dataclasses import fields, replace
 from functools import cache
 from typing import Any
 
+from kingbus.failover.fitness import assess_promotion_fitness
 from kingbus.failover.guard.rule import Action, GuardAction
 from kingbus.failover.guard.witness import CommitSafety
 from kingbus.failover.shared import statements
 from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
-from kingbus.relay.source.choice.fitness import PromotionAssessment, assess_promotion_fitness
+from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.source.monitor.safety import note_unsafe
 from kingbus.relay.state.failover_obstacles import describe_obstacle, unknown_safety_obstacle, unsafe_commits_obstacle
 from kingbus.relay.state.instances import ROLE_REPLICA, DatabaseInstance, record_former_source_rejoined

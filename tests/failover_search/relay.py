@@ -12,7 +12,7 @@ from kingbus.failover.shared.observations import PromotionRecord, RelayState
 from kingbus.failover.shared.record import parse_promotion_record
 from kingbus.failover.shared.relay import relay_state
 from kingbus.mysql.servers.facts import DatabaseServerFacts
-from kingbus.relay.source.choice.fitness import PromotionAssessment, PromotionVerdict
+from kingbus.relay.source.choice.ranking import PromotionAssessment, PromotionVerdict
 from kingbus.relay.source.monitor import safety
 from kingbus.relay.state import instances
 from kingbus.relay.state.choice import primary_evidence, update_source_for_new_config

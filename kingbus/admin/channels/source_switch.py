@@ -48,11 +48,11 @@ from kingbus.relay.source.choice.columns import name_tables_with_differences
 from kingbus.relay.source.choice.copies import find_copy_to_record
 from kingbus.relay.source.choice.decision import SourceDecision
 from kingbus.relay.source.choice.differences import find_possibly_errant_gtids
-from kingbus.relay.source.choice.fitness import PromotionAssessment
 from kingbus.relay.source.choice.flavors import create_server_gtid_comparer
 from kingbus.relay.source.choice.handover import HandedComparison
 from kingbus.relay.source.choice.inputs import OldSourceReport, RelaySourceState, SourceDecisionContext
 from kingbus.relay.source.choice.inquiry import ServerExamination, SourceLoginParameters
+from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.source.choice.records import ConcurrentSourceChoiceUpdateError, derive_source_choice
 from kingbus.relay.source.choice.rules.case import CandidateSourceServer
 from kingbus.relay.source.choice.rules.loss import abandons_commits

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from kingbus.relay.replicas.connections import ReplicaStatus
     from kingbus.relay.replicas.server.served_properties import ClusterServerIdentity
     from kingbus.relay.retention.purger import ReplicaPurgeForecast
-    from kingbus.relay.source.choice.fitness import PromotionAssessment
+    from kingbus.relay.source.choice.ranking import PromotionAssessment
     from kingbus.relay.source.status import ReceiverStatus
     from kingbus.relay.sql.session import BinlogEventRow
 

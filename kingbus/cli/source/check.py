@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from kingbus.base.pb.command_pb2 import TlsOptions
     from kingbus.mysql.servers.connection import SourceConnection
     from kingbus.mysql.servers.server_info import SourceInfo
-    from kingbus.relay.source.choice.advice import SettingCheckResult
+    from kingbus.relay.source.advice import SettingCheckResult
 
 CHECK_STEP_TIMEOUT_SECONDS = 15
 """The timeout for each step of `kingbus source check`. A running relay waits longer for its source."""
@@ -69,7 +69,7 @@ def check(
 
     from kingbus.base.security.secrets import Secret
     from kingbus.mysql.servers.login_tokens import RdsTokens
-    from kingbus.relay.source.choice.advice import VERDICT_ERROR
+    from kingbus.relay.source.advice import VERDICT_ERROR
 
     given = read_source_password(login, password_file)
     secret = RdsTokens(aws_region or "") if login == AWS_IAM_LOGIN else Secret(given or "")
@@ -117,7 +117,7 @@ async def _run_source_checks(
 
     from kingbus.mysql.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
     from kingbus.mysql.servers.errors import SourceRefusedError
-    from kingbus.relay.source.choice.advice import SettingCheckResult, check_hourly_limits, check_source_settings
+    from kingbus.relay.source.advice import SettingCheckResult, check_hourly_limits, check_source_settings
     from kingbus.relay.source.choice.inquiry import generate_temporary_server_id
 
     info = await connection.ask(replica_uuid=str(uuid4()), heartbeat_seconds=SOURCE_HEARTBEAT_PERIOD_SECONDS)
@@ -150,7 +150,7 @@ def _validate_tls_options(mode: str, ca: str, cert: str, key: str) -> TlsOptions
 
 
 def _describe_refusal(name: str, error: KingbusError) -> SettingCheckResult:
-    from kingbus.relay.source.choice.advice import VERDICT_ERROR, SettingCheckResult
+    from kingbus.relay.source.advice import VERDICT_ERROR, SettingCheckResult
 
     return SettingCheckResult(name=name, value="", verdict=VERDICT_ERROR, problem=str(error), hint=error.hint)
 

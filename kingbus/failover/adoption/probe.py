@@ -18,6 +18,7 @@ from kingbus.base.security.secrets import Secret
 from kingbus.failover.adoption import settings
 from kingbus.failover.adoption.semi_sync_replicas import pause_semi_sync_io_threads
 from kingbus.failover.channel.change import STOP_REPLICA_SECONDS_MAX, remove_channels
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.shared import relay_users, replica_tls
 from kingbus.failover.shared.channels import identify_connected_server
 from kingbus.failover.shared.observations import PROBE_CHANNEL
@@ -28,7 +29,6 @@ from kingbus.mysql.servers.dialect import quoted
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.server import AdminServerConnection
-from kingbus.relay.source.choice.fitness import channel_connects_to
 
 CONNECT_SECONDS_MAX: Final = 10.0
 NEW_USER_LOGIN_RETRY_SECONDS: Final = 2.5

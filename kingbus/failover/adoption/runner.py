@@ -24,6 +24,7 @@ from kingbus.failover.adoption.semi_sync_replicas import pause_semi_sync_io_thre
 from kingbus.failover.adoption.survey import AttachInspection, AttachInspector
 from kingbus.failover.channel.change import read_channel, remove_channels
 from kingbus.failover.channel.locks import acquire_rejoin_lock
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.rejoin import rewind, rights
 from kingbus.failover.rejoin.comparison import GtidHistoryComparer
 from kingbus.failover.rejoin.errors import ErrantTransactionsError, RewindCannotRestoreDataError
@@ -52,7 +53,6 @@ from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.server import AdminServerConnection
 from kingbus.mysql.statements.statement import QualifiedTableName
-from kingbus.relay.source.choice.fitness import channel_connects_to
 from kingbus.relay.state.instances import DATABASE_INSTANCES_MAX, ROLE_SEEDING, DatabaseInstance
 
 CHECK_RETRY_SECONDS_MAX: Final = 20.0

@@ -95,7 +95,7 @@ def _mark_unfit_if_rows_may_differ(row: CandidateData) -> CandidateData:
     """
     if row["verdict"] not in {"ready", "behind"} or not (reason := row.get("suspect")):
         return row
-    from kingbus.relay.source.choice.fitness import build_possible_row_loss_obstacle
+    from kingbus.failover.fitness import build_possible_row_loss_obstacle
     from kingbus.relay.state.instances import DatabaseInstance
 
     identity = (row["server_uuid"] or "").lower()

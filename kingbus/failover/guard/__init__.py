@@ -2,6 +2,7 @@
 
 | module | contains |
 |---|---|
+| `reasons` | why one candidate is promoted and the others are not, in words |
 | `rule` | every decision; pure |
 | `readiness` | whether the guard could replace and reopen the source; pure |
 | `runner` | reports to the leader, and promotes |

@@ -16,14 +16,14 @@ from typing import Final, NamedTuple
 from kingbus.base.errors import KingbusError
 from kingbus.failover.app_accounts.survey import find_certain_gaps
 from kingbus.failover.guard.reviewer import Reviewer
+from kingbus.failover.likeness import CandidateComparison
 from kingbus.failover.review.runner import Review
 from kingbus.mysql.servers.behaviour.differences import describe_differences, describe_remedy, find_differences
 from kingbus.mysql.servers.behaviour.handover import describe_obstacles, plan_handover
 from kingbus.mysql.servers.behaviour.reading import read_behaviour
 from kingbus.mysql.servers.errors import ServerRefusedError
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
-from kingbus.relay.source.choice.fitness import PromotionAssessment
-from kingbus.relay.source.choice.likeness import CandidateComparison
+from kingbus.relay.source.choice.ranking import PromotionAssessment
 
 TURN_SECONDS: Final = 1.0
 REPEAT_SECONDS: Final = 60.0

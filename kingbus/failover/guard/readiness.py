@@ -13,7 +13,7 @@ from kingbus.base.errors import KingbusError
 from kingbus.failover.guard import rule
 from kingbus.failover.shared import rights
 from kingbus.mysql.servers.facts import DatabaseServerFacts
-from kingbus.relay.source.choice.fitness import READY_BACKLOG_SECONDS_MAX, PromotionAssessment
+from kingbus.relay.source.choice.ranking import READY_BACKLOG_SECONDS_MAX, PromotionAssessment
 from kingbus.relay.state.failover_obstacles import FailoverObstacle, FailoverObstacleKind, not_reopened_obstacle
 from kingbus.relay.state.promotion import OPEN
 

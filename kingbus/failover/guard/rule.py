@@ -12,17 +12,13 @@ from enum import Enum, auto
 from typing import Final
 
 from kingbus.base.api_types import GuardViewData
+from kingbus.failover.fitness import PromotionObstacleKind, channel_connects_to
 from kingbus.failover.shared import read_only, relay_users
 from kingbus.mysql.servers.attachment import KEPT_NET_TIMEOUT_SECONDS_MAX
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.semi_sync import iter_unsafe_semi_sync_settings
-from kingbus.relay.source.choice.fitness import (
-    PromotionAssessment,
-    PromotionObstacleKind,
-    channel_connects_to,
-    rank_for_failover,
-)
+from kingbus.relay.source.choice.ranking import PromotionAssessment, rank_for_failover
 from kingbus.relay.state.choice import count_gtids_of_other_servers
 from kingbus.relay.state.failover_obstacles import (
     FailoverObstacle,

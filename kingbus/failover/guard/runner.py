@@ -31,6 +31,7 @@ from kingbus.failover.guard.failures import FailureReporter, is_on_record
 from kingbus.failover.guard.home import HomeBoundConnection
 from kingbus.failover.guard.machine_note import MachineNote
 from kingbus.failover.guard.other_promoter import OtherPromoter, may_interrupt_promoter
+from kingbus.failover.guard.reasons import explain_candidate_choice
 from kingbus.failover.guard.reviewer import Reviewer
 from kingbus.failover.guard.rule import Action, GuardAction
 from kingbus.failover.guard.setbacks import RETRY_SECONDS, Setbacks, find_trouble
@@ -48,8 +49,7 @@ from kingbus.failover.shared.observations import ConcurrentPromotionError
 from kingbus.failover.shared.setup_site import GUARD_USER
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.login_policy import UnapprovedServerAddressError
-from kingbus.relay.source.choice.fitness import PromotionAssessment, rank_for_failover
-from kingbus.relay.source.choice.reasons import explain_candidate_choice
+from kingbus.relay.source.choice.ranking import PromotionAssessment, rank_for_failover
 from kingbus.relay.state.approvals import format_approve_address_command
 from kingbus.relay.state.failover_obstacles import (
     FailoverObstacle,

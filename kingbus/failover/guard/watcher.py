@@ -13,6 +13,7 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.base.api_types import GuardViewData
 from kingbus.base.delay import awake
 from kingbus.base.errors import KingbusError
+from kingbus.failover.fitness import FitnessMemory
 from kingbus.failover.guard import rule
 from kingbus.failover.guard.backlog import CatchUpTimeEstimator, ReceiverStallDetector
 from kingbus.failover.guard.glance import DUMP_VARIABLES, Glancer
@@ -32,7 +33,7 @@ from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.login_policy import CertificateRefusedError, UnapprovedServerAddressError
 from kingbus.mysql.servers.read_facts import add_grants_and_channels, look
 from kingbus.relay.source.choice.codes import SourceDecisionCode
-from kingbus.relay.source.choice.fitness import FitnessMemory, PromotionAssessment
+from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.state.choice import select_gtids_written_by
 from kingbus.relay.state.guard_failures import Task
 from kingbus.relay.state.instances import ROLE_REPLICA, ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance

@@ -7,7 +7,7 @@ import trio
 
 from kingbus.base.problems import Problem, ProblemCode
 from kingbus.base.texts import escape_and_truncate, quote_shell_word
-from kingbus.relay.source.choice.likeness import CandidateComparison
+from kingbus.failover.likeness import CandidateComparison
 
 _VALID_SECONDS: Final = 5.0
 _GUARDS_MAX: Final = 32

@@ -26,6 +26,13 @@ from kingbus.base.texts import (
     format_source_rejoin_command,
     quote_shell_word,
 )
+from kingbus.failover.fitness import (
+    FitnessMemory,
+    PromotionObstacleKind,
+    channel_connects_to,
+    format_reseed_command,
+    list_recorded_promotion_obstacles,
+)
 from kingbus.failover.node.binlog_ends import BinlogEndPoll
 from kingbus.failover.node.differences import CandidateDifferences
 from kingbus.failover.node.stopped_replicas import ReplicaSight, StoppedReplicas, describe_stopped_replica
@@ -42,16 +49,9 @@ from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.candidates import CANDIDATE_QUERY_SECONDS_MAX, login_timeout_seconds
 from kingbus.relay.source.choice.codes import SourceDecisionCode
 from kingbus.relay.source.choice.differences import find_missing_gtids
-from kingbus.relay.source.choice.fitness import (
-    FitnessMemory,
-    PromotionAssessment,
-    PromotionObstacleKind,
-    channel_connects_to,
-    format_reseed_command,
-    list_recorded_promotion_obstacles,
-)
 from kingbus.relay.source.choice.inputs import SourceDecisionContext
 from kingbus.relay.source.choice.inquiry import RelayIdentityProvider, SourceLoginParameters
+from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.state.approvals import format_approve_address_command, list_approved_database_addresses
 from kingbus.relay.state.guard_failures import Task, drop_failures, find_failure, record_failure

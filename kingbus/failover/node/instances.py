@@ -23,6 +23,7 @@ from kingbus.base.texts import (
     format_instance_add_command,
     format_instance_verify_command,
 )
+from kingbus.failover.fitness import PromotionObstacleKind
 from kingbus.failover.node import filtered_replicas
 from kingbus.failover.node.approvals import CHANGE_APPROVALS_PATH
 from kingbus.failover.node.instance_watch import DatabaseServerMonitor
@@ -33,7 +34,7 @@ from kingbus.mysql.servers.server_info import FILE_POSITION_MODE
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.candidates import add_channel_option_to_hint, assess_unverified_address
-from kingbus.relay.source.choice.fitness import PromotionAssessment, PromotionObstacleKind, rank_for_failover
+from kingbus.relay.source.choice.ranking import PromotionAssessment, rank_for_failover
 from kingbus.relay.source.choice.records import ConcurrentSourceChoiceUpdateError, SourceChoiceStore
 from kingbus.relay.state import instances, suspects
 from kingbus.relay.state.approvals import format_approve_address_command, update_approved_addresses

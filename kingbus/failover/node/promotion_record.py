@@ -11,7 +11,7 @@ from kingbus.admin.api.codes import OTHER_PROMOTION
 from kingbus.admin.api.errors import ConflictError
 from kingbus.base.pb.command_pb2 import FencedServer, Promotion, Schedule, ScheduledEvent, SourceChoice, SourceConfig
 from kingbus.base.texts import format_promotion_command
-from kingbus.relay.source.choice.fitness import PromotionObstacleKind, list_recorded_promotion_obstacles
+from kingbus.failover.fitness import PromotionObstacleKind, list_recorded_promotion_obstacles
 from kingbus.relay.source.monitor.safety import explain_no_automatic_failover
 from kingbus.relay.state.contents import copy_protobuf_message
 from kingbus.relay.state.failover_obstacles import PAUSE_OBSTACLE

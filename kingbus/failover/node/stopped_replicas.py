@@ -12,9 +12,9 @@ from typing import Final
 from kingbus.base.pb.command_pb2 import GuardFailure
 from kingbus.base.problems import Problem, ProblemCode
 from kingbus.base.texts import escape_and_truncate
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.replica_status import ReplicaStatus, ReplicationThreadError
-from kingbus.relay.source.choice.fitness import channel_connects_to
 from kingbus.relay.state.guard_failures import Task
 
 ERROR_SECONDS: Final = 10.0

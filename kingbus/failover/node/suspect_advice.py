@@ -16,7 +16,7 @@ from kingbus.base.texts import (
     format_source_reseeded_command,
     quote_shell_word,
 )
-from kingbus.relay.source.choice.fitness import format_reseed_command
+from kingbus.failover.fitness import format_reseed_command
 from kingbus.relay.state.instances import ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
 from kingbus.relay.state.suspects import SuspicionKind, classify_suspicion
 

@@ -20,13 +20,13 @@ from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.base.texts import escape_and_truncate
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.node import filtered_replicas
 from kingbus.mysql.servers.facts import ServerDurabilityReport
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.sighting import add_crash_evidence_from_binlogs, read_row_loss_risk_factors
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.channel_log import ChannelBinlogReader
-from kingbus.relay.source.choice.fitness import channel_connects_to
 from kingbus.relay.source.choice.history import DivergenceKind, get_divergence_kind
 from kingbus.relay.source.choice.inquiry import SourceLoginParameters
 from kingbus.relay.source.receiver import BinlogReceiver

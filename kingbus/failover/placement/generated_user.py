@@ -10,6 +10,7 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.texts import add_channel_option_to_commands, format_instance_add_command
 from kingbus.failover.channel.change import change_channel
 from kingbus.failover.channel.locks import exclusive
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.shared.login_survey import ask_others, find_server_id, list_readers
 from kingbus.failover.shared.logins import Holder, advise_drop, judge_departure
 from kingbus.failover.shared.member import ClusterConnection
@@ -20,7 +21,6 @@ from kingbus.mysql.servers.dialect import quoted
 from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.server import OperatorAccount
-from kingbus.relay.source.choice.fitness import channel_connects_to
 from kingbus.relay.state.instances import ROLE_REPLICA
 
 

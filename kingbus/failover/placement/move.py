@@ -10,6 +10,7 @@ from kingbus.base.texts import format_instance_add_command
 from kingbus.failover.adoption import settings
 from kingbus.failover.channel.change import change_channel, read_channel
 from kingbus.failover.channel.locks import exclusive
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.shared import roles, statements
 from kingbus.failover.shared.loop import PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
@@ -22,7 +23,6 @@ from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
-from kingbus.relay.source.choice.fitness import channel_connects_to
 from kingbus.relay.state.promotion import OPEN
 
 CONNECT_SECONDS_MAX: Final = 15.0

@@ -13,6 +13,7 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.texts import format_instance_add_command, quote_shell_word
 from kingbus.failover.channel.change import STOP_REPLICA_SECONDS_MAX
 from kingbus.failover.channel.locks import exclusive
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.placement.generated_user import drop_generated_users
 from kingbus.failover.shared import roles, statements
 from kingbus.failover.shared.login_survey import find_server_id
@@ -26,7 +27,6 @@ from kingbus.mysql.servers.errors import ServerError
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
-from kingbus.relay.source.choice.fitness import channel_connects_to
 from kingbus.relay.state.instances import ROLE_SOURCE, DatabaseInstance
 from kingbus.relay.state.promotion import OPEN
 

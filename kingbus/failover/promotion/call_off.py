@@ -13,6 +13,7 @@ from typing import Final
 from kingbus.base.texts import format_promotion_command
 from kingbus.failover.channel.change import stop_started_threads
 from kingbus.failover.channel.locks import PROMOTION_LOCK_NAME
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.shared import statements
 from kingbus.failover.shared.lock_holder import disconnect, find_lock_holder
 from kingbus.failover.shared.member import ClusterConnection
@@ -34,7 +35,6 @@ from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
-from kingbus.relay.source.choice.fitness import channel_connects_to
 from kingbus.relay.state.promotion import (
     OPEN,
     PROMOTION_BEGUN,

@@ -7,6 +7,12 @@ from typing import Final
 
 from kingbus.base.errors import UnacceptedRiskError
 from kingbus.base.texts import quote_shell_word
+from kingbus.failover.fitness import (
+    PromotionObstacleKind,
+    assess_promotion_fitness,
+    channel_connects_to,
+    log_updates_off_obstacle,
+)
 from kingbus.failover.promotion.observations import (
     PromotionObservations,
     can_skip_fencing_old_source,
@@ -24,13 +30,7 @@ from kingbus.failover.shared.observations import OldSourceReachability, Promotio
 from kingbus.failover.shared.read_only import has_started_read_only
 from kingbus.mysql.protocol.providers import Hosting
 from kingbus.mysql.servers.privileges import SEE_REPLICATION
-from kingbus.relay.source.choice.fitness import (
-    CAUGHT_UP_LAG_SECONDS_MAX,
-    PromotionObstacleKind,
-    assess_promotion_fitness,
-    channel_connects_to,
-    log_updates_off_obstacle,
-)
+from kingbus.relay.source.choice.ranking import CAUGHT_UP_LAG_SECONDS_MAX
 from kingbus.relay.state.instances import DatabaseInstance
 from kingbus.relay.state.promotion import PROMOTION_BEGUN, PROMOTION_SOURCE_SWITCHED
 

@@ -1,6 +1,7 @@
 """Builds the notes that tell the operator what is left to do after a promotion. This module does no I/O."""
 
 from kingbus.base.texts import quote_shell_word
+from kingbus.failover.fitness import named
 from kingbus.failover.promotion.observations import (
     PromotionObservations,
     is_read_only_by_provider,
@@ -10,7 +11,6 @@ from kingbus.failover.shared.observations import OldSourceReachability, OldSourc
 from kingbus.mysql.binlog.gtid import abbreviate_gtid_set
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.server import OperatorAccount
-from kingbus.relay.source.choice.fitness import named
 
 
 def read_only_after_restart_warnings(new: DatabaseServerFacts, origin: str | None) -> list[str]:

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.shared.observations import OldSourceState, RelayState, is_temporary_kingbus_channel
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.privileges import SET_VARIABLES_PRIVILEGE
@@ -16,7 +17,7 @@ from kingbus.mysql.servers.semi_sync import (
     SAFE_TIMEOUT_SECONDS_MIN,
     would_block_commits_for_seconds,
 )
-from kingbus.relay.source.choice.fitness import PromotionAssessment, channel_connects_to
+from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.state.hosting import RELAY_USER
 
 

@@ -17,6 +17,7 @@ from kingbus.base.net import resolver
 from kingbus.base.texts import format_instance_add_command
 from kingbus.failover.channel import monitor
 from kingbus.failover.channel.locks import PROMOTION_LOCK_NAME
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.promotion import column_check, notes, scheduled_events, steps
 from kingbus.failover.promotion.candidate import CandidateReader, count_changed_rows, predict_facts
 from kingbus.failover.promotion.checks import require_known_safety
@@ -79,7 +80,7 @@ from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.server import OperatorAccount
 from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.relay.source.choice.codes import UNLISTED_CODE
-from kingbus.relay.source.choice.fitness import PromotionAssessment, channel_connects_to, newer_version_warning
+from kingbus.relay.source.choice.ranking import PromotionAssessment, newer_version_warning
 from kingbus.relay.state.leftovers import EVENTS
 from kingbus.relay.state.promotion import (
     OPEN,

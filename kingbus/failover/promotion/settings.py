@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus.base.errors import KingbusError, UnacceptedRiskError
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.promotion.observations import PromotionObservations
 from kingbus.failover.review.runner import fetch_review_record
 from kingbus.failover.review.settings import choose_handed_values
@@ -23,7 +24,6 @@ from kingbus.mysql.servers.behaviour.handover import describe_obstacles, list_la
 from kingbus.mysql.servers.behaviour.reading import Behaviour, read_values
 from kingbus.mysql.servers.errors import ServerRefusedError
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
-from kingbus.relay.source.choice.fitness import channel_connects_to
 from kingbus.relay.state.promotion import PROMOTION_DONE, PROMOTION_SOURCE_SWITCHED
 
 ACCEPT_OPTION: Final = "--accept-settings"

@@ -11,6 +11,7 @@ from typing import Final
 
 from kingbus.admin.health.source_effects import BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS
 from kingbus.base.texts import format_instance_seed_command, quote_shell_word
+from kingbus.failover.fitness import advise_on_blocked_applier
 from kingbus.failover.promotion.checks import check
 from kingbus.failover.promotion.observations import (
     PromotionObservations,
@@ -35,7 +36,7 @@ from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.semi_sync import would_block_commits_for_seconds
-from kingbus.relay.source.choice.fitness import CAUGHT_UP_LAG_SECONDS_MAX, advise_on_blocked_applier
+from kingbus.relay.source.choice.ranking import CAUGHT_UP_LAG_SECONDS_MAX
 
 CLOSE_BACKLOG_SECONDS_MAX: Final = 3.0
 """The old source stays writable until the candidate could apply the rest within this time."""

@@ -21,7 +21,7 @@ from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.privileges import Grants
 from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
-from kingbus.relay.source.choice.advice import SettingCheckResult, check_source_settings
+from kingbus.relay.source.advice import SettingCheckResult, check_source_settings
 
 LOGIN_SECONDS_MAX: Final = 5.0
 QUERY_TIMEOUT_SECONDS: Final = 10.0

@@ -8,6 +8,7 @@ from typing import Final
 
 from kingbus.base.errors import KingbusError
 from kingbus.base.texts import quote_shell_word
+from kingbus.failover.fitness import PromotionObstacleKind
 from kingbus.failover.readiness.candidate_settings import Disputed, list_candidate_warnings
 from kingbus.failover.readiness.server_rules import obstacles_to_promotion
 from kingbus.failover.shared import roles
@@ -16,7 +17,6 @@ from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.relay import PromotionRelayClient, get_source_address, report_omissions
 from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.server import OperatorAccount
-from kingbus.relay.source.choice.fitness import PromotionObstacleKind
 from kingbus.relay.state.instances import ROLE_REPLICA, DatabaseInstance
 
 RESPONSE_TIMEOUT_SECONDS: Final = 3.0

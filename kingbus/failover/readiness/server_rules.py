@@ -12,6 +12,13 @@ from kingbus.admin.health.table import is_managed
 from kingbus.base.api_types import InstanceData, SyncerStatusData
 from kingbus.base.problems import get_problem_kind
 from kingbus.base.texts import format_instance_add_command, remove_backticks
+from kingbus.failover.fitness import (
+    PromotionObstacle,
+    PromotionObstacleKind,
+    assess_promotion_fitness,
+    build_possible_row_loss_obstacle,
+    list_recorded_promotion_obstacles,
+)
 from kingbus.failover.readiness.inspection import ServerInspection, VariableOrigin
 from kingbus.failover.readiness.shortfalls import CheckedFeature, UnmetRequirement
 from kingbus.failover.rejoin import rights as rejoin_rights
@@ -29,14 +36,7 @@ from kingbus.mysql.servers.reader import LOG_REPLICA_UPDATES_NAMES
 from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS, find_unacknowledged_commits_problem
 from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.recover.undo import rights as undo_rights
-from kingbus.relay.source.choice.advice import VERDICT_ERROR, VERDICT_WARNING
-from kingbus.relay.source.choice.fitness import (
-    PromotionObstacle,
-    PromotionObstacleKind,
-    assess_promotion_fitness,
-    build_possible_row_loss_obstacle,
-    list_recorded_promotion_obstacles,
-)
+from kingbus.relay.source.advice import VERDICT_ERROR, VERDICT_WARNING
 from kingbus.relay.state.approvals import format_approve_address_command
 from kingbus.relay.state.instances import DatabaseInstance
 

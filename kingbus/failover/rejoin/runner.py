@@ -29,6 +29,7 @@ from kingbus.base.texts import (
 )
 from kingbus.failover.channel.change import remove_channels
 from kingbus.failover.channel.locks import acquire_rejoin_lock
+from kingbus.failover.fitness import build_possible_row_loss_obstacle
 from kingbus.failover.rejoin import confirmation, own_log, rewind, rights
 from kingbus.failover.rejoin.comparison import GtidHistoryComparer
 from kingbus.failover.rejoin.errors import (
@@ -56,7 +57,6 @@ from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.recover.undo.reports import format_row_count
-from kingbus.relay.source.choice.fitness import build_possible_row_loss_obstacle
 from kingbus.relay.state.choice import count_gtids_of_other_servers
 from kingbus.relay.state.instances import ROLE_REPLICA, ROLE_SEEDING, DatabaseInstance
 

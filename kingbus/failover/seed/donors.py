@@ -13,6 +13,7 @@ from typing import Final
 from kingbus.admin.health.report import get_receiver_error_code
 from kingbus.base.errors import KingbusError
 from kingbus.base.problems import ProblemCode
+from kingbus.failover.fitness import PromotionObstacleKind, assess_promotion_fitness
 from kingbus.failover.seed.comparison import describe_missing_tables
 from kingbus.failover.shared import roles, sightings
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
@@ -23,7 +24,7 @@ from kingbus.mysql.servers.errors import ServerError
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
-from kingbus.relay.source.choice.fitness import PromotionAssessment, PromotionObstacleKind, assess_promotion_fitness
+from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.state.choice import select_gtids_written_by
 from kingbus.relay.state.instances import ROLE_REPLICA, ROLE_SOURCE, DatabaseInstance
 

@@ -16,6 +16,7 @@ from typing import Final
 from kingbus.base.errors import NOTHING_CHANGED, KingbusError
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import escape_and_truncate, format_instance_seed_command, format_instance_verify_command
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.seed import clone, copy_command, prerequisites, rights
 from kingbus.failover.seed.comparison import describe_missing_tables
 from kingbus.failover.seed.donors import DonorChooser
@@ -33,7 +34,6 @@ from kingbus.mysql.servers.privileges import PrivilegeRequirements
 from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.mysql.statements.statement import QualifiedTableName
-from kingbus.relay.source.choice.fitness import channel_connects_to
 from kingbus.relay.state.instances import ROLE_SEEDING, DatabaseInstance
 
 SEED_LOCK_NAME: Final = "kingbus_seed"

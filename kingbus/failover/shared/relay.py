@@ -40,7 +40,7 @@ from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.mysql.servers.server import AdminServerConnection
 from kingbus.mysql.servers.sighting import find_data_error
-from kingbus.relay.source.choice.fitness import PromotionAssessment
+from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.state.instances import DatabaseInstance
 
 API_REQUEST_SECONDS_MAX: Final = 10.0

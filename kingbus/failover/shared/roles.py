@@ -8,13 +8,13 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.base.api_types import SyncerStatusData
 from kingbus.base.errors import KingbusError
 from kingbus.base.texts import format_promotion_command, quote_shell_word
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.relay import get_source_address, is_relay_source
 from kingbus.mysql.servers.errors import ServerError
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.semi_sync import BEFORE_MOVING_REPLICA_ADVICE
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
-from kingbus.relay.source.choice.fitness import channel_connects_to
 from kingbus.relay.state.instances import ROLE_SOURCE, DatabaseInstance
 from kingbus.relay.state.promotion import OPEN
 

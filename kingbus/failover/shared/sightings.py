@@ -11,11 +11,11 @@ from dataclasses import asdict, replace
 from typing import Final, cast
 
 from kingbus.base.api_types import ServerSighting, SightingData
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.mysql.servers.facts import DatabaseServerFacts, ServerDurabilityReport
 from kingbus.mysql.servers.server import AdminServerConnection
 from kingbus.mysql.servers.sighting import RowLossRiskFactors, add_crash_evidence_from_binlogs
-from kingbus.relay.source.choice.fitness import channel_connects_to
 
 API_REQUEST_SECONDS_MAX: Final = 5.0
 _OBSERVATION_RESEND_SECONDS: Final = 10.0

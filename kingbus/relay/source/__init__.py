@@ -7,6 +7,8 @@
 | `status` | the receiver's status, as shown to operators |
 | `start_check` | whether a stopped receiver could be started |
 | `sessions` | the steps of one replication session, from the login to the binlog dump |
+| `advice` | advice on a server's settings before it is stored |
+| `first_mode`, `mode_change` | the mode and the start that `auto` stands for; the change from positions to GTIDs |
 | `spare` | idle connections to the source, for times when it accepts no new login |
 | `yielding` | keeps routine logins out of the last steps of a promotion |
 | `keeper` | records in the Raft log whether a failover would lose commits |

@@ -54,7 +54,6 @@ from kingbus.relay.log.proposals import ProposingRaftNode
 from kingbus.relay.retention.gate import ReceiverGate
 from kingbus.relay.source.choice.candidates import SourceCandidateChecker
 from kingbus.relay.source.choice.codes import SourceDecisionCode
-from kingbus.relay.source.choice.first_mode import FirstModeChooser
 from kingbus.relay.source.choice.history import SourceHistoryDivergedError, divergence_to_problem
 from kingbus.relay.source.choice.inquiry import (
     RelayIdentityProvider,
@@ -66,6 +65,7 @@ from kingbus.relay.source.choice.inquiry import (
 from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.damage import SourceDamagedError
 from kingbus.relay.source.disk.watch import SourceDiskWatch
+from kingbus.relay.source.first_mode import FirstModeChooser
 from kingbus.relay.source.keeper import record_commit_loss_risk_after_error
 from kingbus.relay.source.monitor.group_role import SwitchGroupMemberError
 from kingbus.relay.source.monitor.lapses import AsyncCommitTracker

@@ -65,7 +65,6 @@ from kingbus.relay.log.proposals import ProposingRaftNode, propose_and_wait_unti
 from kingbus.relay.retention.gate import PullFacts, ReceiverGate
 from kingbus.relay.source.choice.anonymous_part import AnonymousPart
 from kingbus.relay.source.choice.decision import SourceDecision, decide_source_action
-from kingbus.relay.source.choice.first_mode import FirstModeChooser
 from kingbus.relay.source.choice.history import DivergenceKind, SourceHistoryDivergedError, differing
 from kingbus.relay.source.choice.inputs import SourceDecisionContext
 from kingbus.relay.source.choice.inquiry import (
@@ -74,12 +73,13 @@ from kingbus.relay.source.choice.inquiry import (
     SourceExaminer,
     SourceLoginParameters,
 )
-from kingbus.relay.source.choice.mode_change import AWAITING_GTIDS_TEXT, ChangeToGtidsTask
 from kingbus.relay.source.choice.place.finder import LOST_FILE_ERRORS
 from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.choice.unshared import find_gtids_to_waive
 from kingbus.relay.source.damage import GTID_MODE_REFUSALS, UNREADABLE_EVENT_ERRORS, UnreadableEvent, locate_failure
+from kingbus.relay.source.first_mode import FirstModeChooser
 from kingbus.relay.source.keeper import CommitSafetyRecorder, record_semi_sync_off_at_start
+from kingbus.relay.source.mode_change import AWAITING_GTIDS_TEXT, ChangeToGtidsTask
 from kingbus.relay.source.monitor.address import ServerAddressPollState
 from kingbus.relay.source.monitor.group_role import GroupRoleFollower, build_group_role_variable
 from kingbus.relay.source.monitor.hangs import HangTracker

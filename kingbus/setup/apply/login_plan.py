@@ -3,10 +3,10 @@
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.placement.move import find_move_obstacle
 from kingbus.failover.shared.logins import Holder, is_borrowed, judge_departure, list_unclaimed
 from kingbus.failover.shared.relay_users import REPLICA_USER_PREFIX
-from kingbus.relay.source.choice.fitness import channel_connects_to
 from kingbus.relay.state.instances import ROLE_SEEDING
 from kingbus.setup.folder.site import Site
 from kingbus.setup.running.state import ClusterState, ServerState, SiteState

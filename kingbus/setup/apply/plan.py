@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Final
 
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.placement.choice import plan_moves
 from kingbus.failover.placement.move import find_move_obstacle
 from kingbus.failover.readiness.shortfalls import CheckedFeature
@@ -12,7 +13,6 @@ from kingbus.failover.shared.observations import is_temporary_kingbus_channel
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
-from kingbus.relay.source.choice.fitness import channel_connects_to
 from kingbus.setup.apply.login_plan import list_users_of_retired, plan_logins
 from kingbus.setup.apply.start import Start
 from kingbus.setup.folder.site import SetupError, Site

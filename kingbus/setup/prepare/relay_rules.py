@@ -7,7 +7,7 @@ from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT
 from kingbus.failover.readiness.server_rules import list_unmet_requirements_before_setup
 from kingbus.failover.readiness.shortfalls import CheckedFeature, UnmetRequirement
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE
-from kingbus.relay.source.choice.advice import VERDICT_WARNING
+from kingbus.relay.source.advice import VERDICT_WARNING
 from kingbus.setup.folder.site import SetupError
 from kingbus.setup.prepare.survey import Server
 

@@ -8,11 +8,11 @@ from itertools import combinations
 from typing import Final
 
 from kingbus.failover.adoption import logged_load
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.rejoin.sets import split_mariadb_unreplicated_gtids
 from kingbus.failover.shared.statements import make_writable_statements
 from kingbus.mysql.binlog.gtid import abbreviate_gtid_set
 from kingbus.mysql.servers.replica_status import ReplicaStatus
-from kingbus.relay.source.choice.fitness import channel_connects_to
 from kingbus.setup.folder.site import SetupError
 from kingbus.setup.prepare.survey import Server
 

@@ -3,12 +3,12 @@
 from collections.abc import Collection, Sequence
 
 from kingbus.base.api_types import UserData
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.shared.logins import Holder, list_unclaimed
 from kingbus.failover.shared.relay_users import REPLICA_USER_PREFIX, find_generated_users, parse_server_id
 from kingbus.failover.shared.setup_site import name_interim
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.replica_status import ReplicaStatus
-from kingbus.relay.source.choice.fitness import channel_connects_to
 
 
 def list_relay_links(facts: DatabaseServerFacts, relay_names: frozenset[str]) -> list[ReplicaStatus]:

@@ -5,7 +5,7 @@ from collections.abc import Collection, Sequence
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import escape_and_truncate, format_instance_add_command, format_source_rejoin_command
 from kingbus.failover.adoption.logged_load import ER_GTID_STRICT_OUT_OF_ORDER
-from kingbus.relay.source.choice.fitness import channel_connects_to
+from kingbus.failover.fitness import channel_connects_to
 from kingbus.relay.state.instances import ROLE_FORMER_SOURCE, ROLE_SEEDING
 from kingbus.setup.folder.site import SetupError, Site
 from kingbus.setup.prepare import topology

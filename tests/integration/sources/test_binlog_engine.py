@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.mysql.servers.questions import SourceQueries
 from kingbus.mysql.servers.survey import read_source_configuration_report
-from kingbus.relay.source.choice.advice import check_source_settings
+from kingbus.relay.source.advice import check_source_settings
 from tests.support import servers
 from tests.support.world import World
 

@@ -42,9 +42,9 @@ from kingbus.relay.log.file_content import OffsetPastFileEndError
 from kingbus.relay.replicas.connections import ReplicaStatus
 from kingbus.relay.retention.purger import ReplicaPurgeForecast, UnknownBinlogFileError
 from kingbus.relay.source.choice.candidates import SourceCandidateChecker
-from kingbus.relay.source.choice.fitness import PromotionAssessment
 from kingbus.relay.source.choice.inputs import SourceDecisionContext
 from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParameters
+from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.monitor.monitor import ReplicationConnectionState
 from kingbus.relay.source.spare import SpareSourceConnectionPool

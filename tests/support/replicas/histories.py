@@ -22,7 +22,7 @@ from kingbus.base.pb.command_pb2 import (
 from kingbus.mysql.binlog.event_starts import Finding, SourceSight
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.header import EventHeader
-from kingbus.relay.source.choice.mode_change import Mark, plan_change
+from kingbus.relay.source.mode_change import Mark, plan_change
 from kingbus.relay.state.by_position import settings_for_next_connection
 from kingbus.relay.state.places import build_place
 from tests.support.relay_logs import GTID, QUERY, ROWS, XID, BinlogFile, Cutter, packets_of

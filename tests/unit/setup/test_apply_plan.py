@@ -15,7 +15,7 @@ from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.privileges import ALL_PRIVILEGES_GRANTS
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS, SemiSyncState
-from kingbus.relay.source.choice.advice import SettingCheckResult
+from kingbus.relay.source.advice import SettingCheckResult
 from kingbus.relay.state.instances import ROLE_FORMER_SOURCE, DatabaseInstance
 from kingbus.setup.apply.plan import Plan, Trial, make_plan
 from kingbus.setup.folder.changes import Changes

@@ -12,7 +12,7 @@ from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.privileges import Grants
 from kingbus.mysql.servers.replica_status import ReplicaStatus
-from kingbus.relay.source.choice.advice import VERDICT_WARNING, SettingCheckResult
+from kingbus.relay.source.advice import VERDICT_WARNING, SettingCheckResult
 from kingbus.setup.apply.relay_plan import make_relay_plan
 from kingbus.setup.apply.snapshot_account import list_grants
 from kingbus.setup.folder import templates

@@ -12,7 +12,7 @@ from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.mysql.servers.privileges import Grants
 from kingbus.mysql.servers.replica_status import ReplicaStatus
-from kingbus.relay.source.choice.advice import SettingCheckResult
+from kingbus.relay.source.advice import SettingCheckResult
 from kingbus.setup.folder import sizing
 from kingbus.setup.folder.site import SetupError
 from kingbus.setup.prepare import option_places, server_steps, settings, topology

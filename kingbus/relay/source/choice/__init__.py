@@ -25,9 +25,5 @@
 | `fallback` | uses a spare connection when a login fails or hangs |
 | `candidates` | decides for a server that an operator names |
 | `records` | the chosen source and differing histories, in the log |
-| `fitness` | whether a server could be promoted now, and which is best |
-| `likeness` | how a candidate's settings and accounts differ from the source's, by a guard's report |
-| `reasons` | why one candidate is promoted and the others are not, in words |
-| `advice` | advice on a server's settings before it is stored |
-| `first_mode`, `mode_change` | the mode and the start that `auto` stands for; the change from positions to GTIDs |
+| `ranking` | how fit a server is to become the source, and which is best |
 """

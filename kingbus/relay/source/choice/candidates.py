@@ -29,7 +29,6 @@ from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.codes import UNLISTED_CODE, SourceDecisionCode
 from kingbus.relay.source.choice.decision import SourceDecision
 from kingbus.relay.source.choice.differences import find_missing_gtids
-from kingbus.relay.source.choice.fitness import PromotionAssessment, PromotionVerdict, rank_for_failover
 from kingbus.relay.source.choice.flavors import create_server_gtid_comparer
 from kingbus.relay.source.choice.inputs import SourceDecisionContext
 from kingbus.relay.source.choice.inquiry import (
@@ -39,6 +38,7 @@ from kingbus.relay.source.choice.inquiry import (
     examine_until_server_ready,
 )
 from kingbus.relay.source.choice.own_reader import BRIEF_READ_SECONDS
+from kingbus.relay.source.choice.ranking import PromotionAssessment, PromotionVerdict, rank_for_failover
 from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.choice.rules.settings import iter_settings_blocking_replication
 from kingbus.relay.source.choice.samples import find_stored_transaction

@@ -42,7 +42,7 @@ from kingbus.mysql.servers.privileges import Grants
 from kingbus.mysql.servers.survey import SourceConfigurationReport
 from kingbus.recover.plan.filter_survey import _FilterPredictionBuilder
 from kingbus.recover.run.copy_back import list_copy_back_warnings
-from kingbus.relay.source.choice.advice import check_source_settings
+from kingbus.relay.source.advice import check_source_settings
 from kingbus.setup.apply.rehearsal import choose_login_hint
 from tests.support.archive.files import archived
 from tests.support.changes import query

@@ -16,7 +16,7 @@ from kingbus.failover.promotion.runner import PromotionOptions
 from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.server import OperatorAccount
-from kingbus.relay.source.choice.fitness import PromotionAssessment
+from kingbus.relay.source.choice.ranking import PromotionAssessment
 from tests.support.admin.running_api import RunningApi
 
 Captured = pytest.CaptureFixture[str]

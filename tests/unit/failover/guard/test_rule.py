@@ -21,7 +21,7 @@ from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.privileges import ALL_PRIVILEGES_GRANTS, Grants
 from kingbus.mysql.servers.replica_status import ReplicaStatus, ReplicationThreadError
 from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS, SemiSyncState
-from kingbus.relay.source.choice.fitness import PromotionAssessment
+from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.state.failover_obstacles import FailoverObstacle, FailoverObstacleKind
 from kingbus.relay.state.instances import DatabaseInstance
 

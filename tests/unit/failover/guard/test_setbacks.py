@@ -6,7 +6,7 @@ from typing import Any
 
 from kingbus.failover.guard.other_promoter import may_interrupt_promoter
 from kingbus.failover.guard.setbacks import MEMORY_SECONDS, Setbacks, find_trouble
-from kingbus.relay.source.choice.fitness import PromotionAssessment, rank_for_failover
+from kingbus.relay.source.choice.ranking import PromotionAssessment, rank_for_failover
 
 A, B, C = (PromotionAssessment(verdict="ready", address=each, seconds_behind=0) for each in "abc")
 FAR = replace(B, verdict="behind", seconds_behind=900)

@@ -4,7 +4,7 @@ import pytest
 
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.relay.source.choice.candidates import add_channel_option_to_hint, assess_unverified_address
-from kingbus.relay.source.choice.fitness import PromotionAssessment
+from kingbus.relay.source.choice.ranking import PromotionAssessment
 from tests.support.admin.api_client import Browser
 from tests.support.admin.failover import CANDIDATES, FIRST, SECOND, THIRD, A, started
 from tests.support.admin.fakes import Pair

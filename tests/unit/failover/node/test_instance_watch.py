@@ -6,7 +6,7 @@ import trio
 
 from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.failover.node.instance_watch import DatabaseServerMonitor
-from kingbus.relay.source.choice.fitness import PromotionAssessment
+from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.state.instances import ROLE_REPLICA, DatabaseInstance
 
 ODD, SOUND = (DatabaseInstance(address=at, role=ROLE_REPLICA) for at in ("odd:1", "sound:1"))

@@ -3,8 +3,8 @@
 import pytest
 
 from kingbus.base.pb.command_pb2 import ServerRecord
+from kingbus.failover.fitness import assess_promotion_fitness
 from kingbus.failover.node.instances import _build_instance_reply
-from kingbus.relay.source.choice.fitness import assess_promotion_fitness
 from kingbus.relay.state.instances import DatabaseInstance
 
 

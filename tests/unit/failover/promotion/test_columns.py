@@ -15,7 +15,7 @@ from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.statements.redefinitions import collect_redefined_columns, list_redefinitions
 from kingbus.mysql.statements.statement import QualifiedTableName, parse_statement_text
-from kingbus.relay.source.choice.fitness import PromotionAssessment
+from kingbus.relay.source.choice.ranking import PromotionAssessment
 
 UUID = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
 TABLE = QualifiedTableName("shop", "T")

@@ -37,7 +37,7 @@ from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.privileges import ALL_PRIVILEGES_GRANTS, Grants
 from kingbus.mysql.servers.replica_status import ReplicaStatus, ReplicationThreadError
 from kingbus.mysql.servers.semi_sync import SemiSyncState
-from kingbus.relay.source.choice.fitness import PromotionAssessment
+from kingbus.relay.source.choice.ranking import PromotionAssessment
 
 A = "50b5308f-e4f4-11f1-a9f2-02fc00000001"
 MYSQL, MARIADB = (

@@ -15,7 +15,7 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.privileges import ALL_PRIVILEGES_GRANTS, SET_VARIABLES_PRIVILEGE, Grants
-from kingbus.relay.source.choice.advice import VERDICT_WARNING, SettingCheckResult
+from kingbus.relay.source.advice import VERDICT_WARNING, SettingCheckResult
 from kingbus.relay.state.instances import ROLE_SOURCE
 
 FACTS = DatabaseServerFacts(

@@ -7,7 +7,7 @@ import pytest
 
 from kingbus.mysql.servers.semi_sync import parse_semi_sync_state
 from kingbus.mysql.servers.survey import SourceConfigurationReport
-from kingbus.relay.source.choice.advice import SettingCheckResult, check_source_settings
+from kingbus.relay.source.advice import SettingCheckResult, check_source_settings
 from tests.support.source.server_info import source_info
 
 RIGHT = {

@@ -9,7 +9,6 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.group import ReplicationGroup
 from kingbus.relay.source.choice.candidates import examination_to_assessment
 from kingbus.relay.source.choice.decision import decide_source_action
-from kingbus.relay.source.choice.fitness import PromotionAssessment, rank_for_failover
 from kingbus.relay.source.choice.flavors import create_server_gtid_comparer
 from kingbus.relay.source.choice.inputs import (
     CandidateServerReport,
@@ -18,6 +17,7 @@ from kingbus.relay.source.choice.inputs import (
     SourceDecisionContext,
 )
 from kingbus.relay.source.choice.inquiry import ServerExamination
+from kingbus.relay.source.choice.ranking import PromotionAssessment, rank_for_failover
 from kingbus.relay.state.relay_state import RelayState
 from tests.support.source.server_info import OTHER, UUID, source_info
 

@@ -9,10 +9,10 @@ from kingbus.admin.health.checks.finding import Finding
 from kingbus.admin.health.checks.proxies import check_proxy_files
 from kingbus.admin.status.cluster_status import MemberAnswer
 from kingbus.base.membership.cluster import Cluster
+from kingbus.failover.guard.reasons import explain_candidate_choice
 from kingbus.failover.node.proxies.census import ProxyCensus, describe_proxies
 from kingbus.failover.node.proxies.table import EXPIRY_SECONDS, NODE_CHECK, PROXIES_MAX, REPORT_BYTES_MAX, ProxyTable
-from kingbus.relay.source.choice.fitness import PromotionAssessment, rank_for_failover
-from kingbus.relay.source.choice.reasons import explain_candidate_choice
+from kingbus.relay.source.choice.ranking import PromotionAssessment, rank_for_failover
 from kingbus.relay.state.instances import ROLE_SOURCE, DatabaseInstance
 
 DB1, DB2, DB3 = SERVERS = ("db1:3306", "db2:3306", "DB3:3306")

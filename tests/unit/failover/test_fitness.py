@@ -5,17 +5,13 @@ from typing import Any
 
 import pytest
 
+from kingbus.failover.fitness import FitnessMemory, assess_promotion_fitness
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.privileges import ALL_PRIVILEGES_GRANTS
 from kingbus.mysql.servers.replica_status import ReplicaStatus, ReplicationThreadError
-from kingbus.relay.source.choice.fitness import (
-    FitnessMemory,
-    PromotionAssessment,
-    assess_promotion_fitness,
-    rank_for_failover,
-)
+from kingbus.relay.source.choice.ranking import PromotionAssessment, rank_for_failover
 from kingbus.relay.state.instances import ROLE_SEEDING, DatabaseInstance
 
 ENTRY = DatabaseInstance(address="b:1", identity="b", may_promote=True)

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from kingbus.base.texts import escape_and_truncate
-from kingbus.relay.source.choice.fitness import PromotionAssessment, newer_version_warning, rank_for_failover
+from kingbus.relay.source.choice.ranking import PromotionAssessment, newer_version_warning, rank_for_failover
 
 FAILOVER_EXPLANATION_SERVERS_MAX: Final = 16
 """The explanation of an automatic failover has one sentence for each server that was not promoted, up to this many

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.relay.source.choice.fitness import PromotionAssessment, rank_for_failover
-from kingbus.relay.source.choice.likeness import CandidateComparison
+from kingbus.failover.likeness import CandidateComparison
+from kingbus.relay.source.choice.ranking import PromotionAssessment, rank_for_failover
 
 DIFFERS = PromotionAssessment(verdict="ready", address="a:1", version="8.0.40", differences=("time_zone", "sql_mode"))
 ALIKE = replace(DIFFERS, address="b:1", differences=())
