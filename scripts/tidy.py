@@ -16,7 +16,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 
-CORE = ("base", "raft mysql", "transport", "cluster", "relay", "admin", "daemon", "cli")
+CORE = ("base", "raft mysql", "raft_protobuf", "transport", "cluster", "relay", "admin", "daemon", "cli")
 FEATURES = ("archive", "recover", "failover", "setup")
 LAYERS = (*CORE, *FEATURES, "__main__")
 """Lowest first. Packages of one layer do not see each other."""

@@ -18,8 +18,8 @@ from google.protobuf.message import Message as ProtobufMessage
 
 from kingbus.base.crc import crc32
 from kingbus.base.pb import raft_pb2
-from kingbus.cluster.storage.record import snapshot_from_pb, snapshot_to_pb
 from kingbus.raft.types import LOCAL_MESSAGES, Entry, EntryType, Message, MessageType
+from kingbus.raft_protobuf import snapshot_from_pb, snapshot_to_pb
 from kingbus.transport.errors import FrameError
 
 PROTOCOL = 1

@@ -23,7 +23,8 @@ from enum import IntEnum
 
 from kingbus.base.crc import crc32
 from kingbus.base.pb import raft_pb2
-from kingbus.raft.types import ConfState, Entry, EntryType, HardState, Snapshot
+from kingbus.raft.types import ConfState, Entry, EntryType, HardState
+from kingbus.raft_protobuf import conf_state_from_pb, conf_state_to_pb
 
 RECORD_HEADER_STRUCT = struct.Struct("<IIIIBBHQQ")
 RECORD_HEADER_BYTES = RECORD_HEADER_STRUCT.size
@@ -207,49 +208,3 @@ def encode_records_around_entry(
     )
     state_crc = crc32(of_state)
     return before, _ENTRY_SUFFIX_STRUCT.pack(state_crc, of_state, body), state_crc
-
-
-def conf_state_to_pb(state: ConfState) -> raft_pb2.ConfState:
-    """Convert a Raft cluster membership (voters and learners) to the protobuf message that is stored on disk and sent
-    to other nodes.
-    """
-    return raft_pb2.ConfState(
-        voters=state.voters,
-        learners=state.learners,
-        voters_outgoing=state.voters_outgoing,
-        learners_next=state.learners_next,
-        auto_leave=state.auto_leave,
-    )
-
-
-def conf_state_from_pb(message: raft_pb2.ConfState) -> ConfState:
-    """Convert a Raft cluster membership (voters and learners) from its protobuf message to a `ConfState` object."""
-    return ConfState(
-        voters=tuple(message.voters),
-        learners=tuple(message.learners),
-        voters_outgoing=tuple(message.voters_outgoing),
-        learners_next=tuple(message.learners_next),
-        auto_leave=message.auto_leave,
-    )
-
-
-def snapshot_to_pb(snapshot: Snapshot) -> raft_pb2.Snapshot:
-    """Convert a Raft snapshot to the protobuf message that is stored on disk and sent to other nodes."""
-    return raft_pb2.Snapshot(
-        index=snapshot.index,
-        term=snapshot.term,
-        conf_state=conf_state_to_pb(snapshot.conf_state),
-        data=snapshot.data,
-        conf_index=snapshot.conf_index,
-    )
-
-
-def snapshot_from_pb(message: raft_pb2.Snapshot) -> Snapshot:
-    """Convert a Raft snapshot from its protobuf message to a `Snapshot` object."""
-    return Snapshot(
-        index=message.index,
-        term=message.term,
-        conf_state=conf_state_from_pb(message.conf_state),
-        data=message.data,
-        conf_index=message.conf_index,
-    )

@@ -27,9 +27,9 @@ from kingbus.cluster.storage.errors import DiskFullError, StorageError
 from kingbus.cluster.storage.files import LocalFileSystem
 from kingbus.cluster.storage.layout import LOG_START_SNAPSHOT_FILE
 from kingbus.cluster.storage.log import RaftLogStore, RaftLogWriteRequest
-from kingbus.cluster.storage.record import snapshot_from_pb, snapshot_to_pb
 from kingbus.cluster.storage.state_store import StateStore
 from kingbus.raft.types import HardState, Snapshot
+from kingbus.raft_protobuf import snapshot_from_pb, snapshot_to_pb
 
 SNAPSHOT_FORMAT_VERSION = 1
 _CRC_BYTES = 4

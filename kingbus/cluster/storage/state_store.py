@@ -43,8 +43,8 @@ from kingbus.cluster.storage.keys import (
     span_byte_layout_key,
     span_summary_key,
 )
-from kingbus.cluster.storage.record import snapshot_from_pb, snapshot_to_pb
 from kingbus.raft.types import Snapshot
+from kingbus.raft_protobuf import snapshot_from_pb, snapshot_to_pb
 
 FORMAT_VERSION = 1
 BINLOG_FILE_SCAN_ROWS_MAX = 1_000_000
