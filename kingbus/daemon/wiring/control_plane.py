@@ -7,7 +7,6 @@ from itertools import chain
 
 from kingbus import __version__
 from kingbus.admin.api.schema import member_id_text
-from kingbus.admin.channels.postponed_tls import end_postponements
 from kingbus.admin.files.member_storage import STORAGE_RPC_METHOD
 from kingbus.admin.files.storage import RaftLogInspectionOperations
 from kingbus.admin.journal.webhook import ClusterEventWebhook
@@ -25,6 +24,7 @@ from kingbus.admin.status.cluster_status import EXIT_REPORT_RPC_METHOD, STARVATI
 from kingbus.admin.status.cluster_status import STATUS_RPC_METHOD as STATUS_METHOD
 from kingbus.admin.status.history import HISTORY_RPC_METHOD as HISTORY_METHOD
 from kingbus.admin.status.node_health import NodeHealthCallbacks
+from kingbus.admin.status.postponed_tls import end_postponements
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.node.clocks import read_voters_time
 from kingbus.cluster.node.dial_back import dial_back
