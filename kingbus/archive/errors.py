@@ -19,6 +19,8 @@ class ArchiveStorageError(ArchiveError):
     later.
     """
 
+    http_status = 503
+
 
 class ArchiveObjectConflictError(ArchiveError):
     """The archive already has an object with this key but different content. Archive objects are never overwritten."""

@@ -30,6 +30,8 @@ class KingbusError(Exception):
     """The base class of expected errors. The message says what went wrong, and `hint` what to do."""
 
     hint: str = ""
+    http_status = 500
+    """The status with which the admin API reports the error, unless `admin.api.errors` lists its class."""
     _without_outcome = ""
 
     def __init__(self, message: str, *, hint: str = "") -> None:

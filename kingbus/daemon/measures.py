@@ -12,8 +12,8 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.api.replies import MeasuresData
 from kingbus.admin.api.schema import time_text
+from kingbus.admin.status.models import MeasuresData
 from kingbus.base import metrics
 from kingbus.base.delay import own_delay
 from kingbus.base.net.open_files import count_open_files, limit

@@ -5,9 +5,9 @@ from contextlib import suppress
 from functools import cache
 from typing import Any
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError
 from kingbus.failover.node import promotion_record
+from kingbus.failover.node.models import AdvancePromotion, BeginPromotion
 from kingbus.failover.promotion.observations import (
     PromotionObservations,
     PromotionStepKind,
@@ -113,8 +113,8 @@ def advance(world: World, state: str, *, promotion: int = 0, **more: Any) -> Wor
     return relay.amend(world, lambda choice: promotion_record.advance(choice, request, now=NOW))
 
 
-_advancing = cache(schema.AdvancePromotion.model_validate_json)
-_beginning = cache(schema.BeginPromotion)
+_advancing = cache(AdvancePromotion.model_validate_json)
+_beginning = cache(BeginPromotion)
 
 
 def restore(world: World, agent: int) -> World:

@@ -7,8 +7,8 @@ operator helps and no other fault ends.
 from functools import cache
 from typing import Final
 
-from kingbus.admin.api.schema import GuardReport
 from kingbus.failover.guard.readiness import Login
+from kingbus.failover.node.models import GuardReport
 from kingbus.failover.node.readiness import SourceContact, combine_reports
 from kingbus.relay.state.failover_obstacles import FailoverObstacle, describe_obstacle, read_obstacle
 from kingbus.relay.state.promotion import get_unfinished_promotion

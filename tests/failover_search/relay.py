@@ -5,7 +5,7 @@ from dataclasses import replace
 from functools import cache
 from typing import Any, Final, NamedTuple
 
-from kingbus.admin.common import views
+from kingbus.admin.channels.models import describe_promotion
 from kingbus.base.pb.command_pb2 import Promotion, SourceChoice, SourceConfig
 from kingbus.failover.node.reach import SOURCE_LACKS_TRANSACTIONS_REASON
 from kingbus.failover.shared.observations import PromotionRecord, RelayState
@@ -67,7 +67,7 @@ def source_of(world: World) -> int:
 @cache
 def promotion_in(record: bytes) -> PromotionRecord | None:
     last = parsed(record).promotion
-    data: Any = views.describe_promotion(last).model_dump()
+    data: Any = describe_promotion(last).model_dump()
     return parse_promotion_record(data) if last.id else None
 
 
@@ -193,7 +193,7 @@ def view_of(key: ViewKey) -> Mapping[str, Any]:
         **describe_obstacle(
             PAUSE_OBSTACLE if is_paused else safety.explain_no_automatic_failover(choice, CONFIGS[asks])
         ),
-        "promotion": views.describe_promotion(choice.promotion).model_dump() if choice.promotion.id else None,
+        "promotion": describe_promotion(choice.promotion).model_dump() if choice.promotion.id else None,
         "seconds_since_failover": 0 if get_last_failover_time(choice) else None,
         "semi_sync": asks,
         "lost_commits": SOURCE_LACKS_TRANSACTIONS_REASON if is_rolled_back else "",

@@ -12,12 +12,14 @@ from pathlib import Path
 from typing import Any
 
 from kingbus import __version__
-from kingbus.admin.api import replies
 from kingbus.admin.api.schema import time_text
+from kingbus.admin.channels.models import InstanceData
+from kingbus.admin.common.audit import AuditData
 from kingbus.admin.common.operation import NonJsonReply
 from kingbus.admin.health.checks.examination import find_problems
 from kingbus.admin.health.verdict import derive_cluster_verdict
 from kingbus.admin.http.page import events, live, routes
+from kingbus.admin.journal.reader import JournalData
 from kingbus.admin.status.examiner import HealthCheckResult
 from kingbus.admin.status.history import HISTORY_SAMPLES_MAX, SAMPLE_INTERVAL_SECONDS, ThroughputAndLagSample
 from tests.support.health.reports import Facts
@@ -138,7 +140,7 @@ def guarded(facts: Facts, instances: int) -> None:
         for each in facts["cluster_status"]["replicas"][: instances - 1]
     ]
     rows = [
-        replies.InstanceData(
+        InstanceData(
             address=address,
             identity=identity,
             role=role,
@@ -209,8 +211,8 @@ def busy_past(replica_lag: float = 0.0) -> Facts:
             rate, round(2.4 * batch), replica_lag * max(0, step - 55) / (HISTORY_SAMPLES_MAX - 56)
         )
 
-    def change(ago: int, who: str, action: str, **body: str) -> replies.AuditData:
-        return replies.AuditData(
+    def change(ago: int, who: str, action: str, **body: str) -> AuditData:
+        return AuditData(
             time=time_text(now - ago) or "",
             who=who,
             address="10.0.4.7",
@@ -221,9 +223,9 @@ def busy_past(replica_lag: float = 0.0) -> Facts:
             refusal="",
         )
 
-    def event(ago: int, kind: str, text: str) -> replies.JournalData:
+    def event(ago: int, kind: str, text: str) -> JournalData:
         at = time_text(now - ago) or ""
-        return replies.JournalData(id=ago, time=at, kind=kind, subject="", state="", text=text)
+        return JournalData(id=ago, time=at, kind=kind, subject="", state="", text=text)
 
     audit = [
         change(5400, "ana", "POST /leader/transfer", name="n2"),

@@ -1,8 +1,8 @@
-"""The exception classes of the admin API, and the only mapping from kingbus exceptions to HTTP status codes."""
+"""The exception classes of the admin API, and the HTTP statuses of the errors of the layers below it.
 
-from typing import ClassVar
+An error of a feature sets its own `http_status`.
+"""
 
-from kingbus.archive.errors import ArchiveStorageError
 from kingbus.base.errors import ConfigError, KingbusError, UnacceptedRiskError
 from kingbus.base.inputs.times import TimeParseError
 from kingbus.base.membership.errors import (
@@ -26,9 +26,6 @@ from kingbus.cluster.node.errors import (
     NotLeaderError,
     ProposalLeadershipLostError,
 )
-from kingbus.recover.plan.plan import RecoveryPlanError
-from kingbus.recover.search.question import SearchOptionError
-from kingbus.recover.search.stop_position import RecoveryStopPointNotFoundError
 from kingbus.relay.log.file_content import OffsetPastFileEndError
 from kingbus.relay.log.served_rows import ChannelRemovedError, PurgedWhileReadingError, SnapshotInstallingError
 from kingbus.relay.retention.purger import UnknownBinlogFileError
@@ -37,12 +34,10 @@ from kingbus.relay.state.suspects import TooManySuspectServersError
 
 
 class AdminError(KingbusError):
-    """An error that the admin API reports with the HTTP status `status` and the error's message.
+    """An error that the admin API reports with the error's `http_status` and message.
 
     `code` identifies an error that callers must recognise, so that they need not parse the message.
     """
-
-    status: ClassVar[int] = 500
 
     def __init__(self, message: str, *, hint: str = "", code: str = "") -> None:
         super().__init__(message, hint=hint)
@@ -52,49 +47,49 @@ class AdminError(KingbusError):
 class BadRequestError(AdminError):
     """The request is malformed, so repeating it unchanged can never succeed."""
 
-    status = 400
+    http_status = 400
 
 
 class UnauthorizedError(AdminError):
     """The sender of the request is not authenticated."""
 
-    status = 401
+    http_status = 401
 
 
 class ForbiddenError(AdminError):
     """The sender of the request lacks the permission for the operation."""
 
-    status = 403
+    http_status = 403
 
 
 class NotFoundError(AdminError):
     """The object that the request names does not exist."""
 
-    status = 404
+    http_status = 404
 
 
 class ConflictError(AdminError):
     """The cluster's current state does not allow the request."""
 
-    status = 409
+    http_status = 409
 
 
 class GoneError(AdminError):
     """The object that the request names once existed, but has been removed."""
 
-    status = 410
+    http_status = 410
 
 
 class TooLargeError(AdminError):
     """The request's body exceeds the limit."""
 
-    status = 413
+    http_status = 413
 
 
 class SourceRefusedError(AdminError):
     """The source server refused the operation. The message is the source's own error text."""
 
-    status = 502
+    http_status = 502
 
 
 class UnavailableError(AdminError):
@@ -102,7 +97,7 @@ class UnavailableError(AdminError):
     change was committed. Repeating the request is safe.
     """
 
-    status = 503
+    http_status = 503
 
 
 class ForwardedError(AdminError):
@@ -114,7 +109,7 @@ class ForwardedError(AdminError):
 
     def __init__(self, status: int, message: str, *, hint: str = "", code: str = "", applied_index: int = 0) -> None:
         super().__init__(message, hint=hint, code=code)
-        self.forwarded_status = status
+        self.http_status = status
         self.applied_index = applied_index
 
 
@@ -148,13 +143,9 @@ _HTTP_STATUS_BY_ERROR_TYPE: tuple[tuple[type[KingbusError], int], ...] = (
     (ConfigError, 400),
     (OffsetPastFileEndError, 400),
     (PurgedWhileReadingError, 404),
-    (SearchOptionError, 400),
     (TimeParseError, 400),
-    (RecoveryStopPointNotFoundError, 409),
-    (ArchiveStorageError, 503),
     (SnapshotInstallingError, 503),
     (ChannelRemovedError, 404),
-    (RecoveryPlanError, 409),
     (UnacceptedRiskError, 409),
     (TooManySuspectServersError, 409),
     (ClusterKeyWriteError, 503),
@@ -162,17 +153,9 @@ _HTTP_STATUS_BY_ERROR_TYPE: tuple[tuple[type[KingbusError], int], ...] = (
 
 
 def status_of(error: KingbusError) -> int:
-    """Return the HTTP status with which the admin API reports this exception, or 500 if the exception's type has no
-    mapping.
-    """
-    if isinstance(error, ForwardedError):
-        return error.forwarded_status
-    if isinstance(error, AdminError):
-        return error.status
-    for kind, status in _HTTP_STATUS_BY_ERROR_TYPE:
-        if isinstance(error, kind):
-            return status
-    return 500
+    """Return the HTTP status with which the admin API reports this exception."""
+    listed = (status for kind, status in _HTTP_STATUS_BY_ERROR_TYPE if isinstance(error, kind))
+    return next(listed, error.http_status)
 
 
 def body_of(error: KingbusError) -> dict[str, str]:

@@ -6,7 +6,7 @@ configure and repair replication from the source. `leader_status`, `source_statu
 `servers` and `listener` control the ports to which replicas connect. `command_reports` takes what commands have done at
 a server, for the events.
 `reader_needs` and `reader_watch` judge whether the source logs what its readers need.
-`postponed_tls` lets the listeners demand TLS once no reader needs clear text.
+`models` has the bodies and replies that several of these use.
 `newest_file` tells the nodes which files the source has closed.
 `primary_reads` and `primary_watch` tell proxies which server is the primary.
 `held_semi_sync` keeps a cluster that may have been founded twice from acknowledging commits.

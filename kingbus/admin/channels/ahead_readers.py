@@ -4,12 +4,13 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import trio
+from pydantic import Field
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import status_of
+from kingbus.admin.api.schema import OfChannel
 from kingbus.admin.common.operation import ForwardedLeaderOperation
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
@@ -33,6 +34,19 @@ _REVIEW_INTERVAL_SECONDS: Final = 1.0
 _log = get_logger("admin")
 
 
+class RecordAheadReader(OfChannel):
+    """A node's report to the leader that it has refused a reader for being ahead: an `AheadReader`, in hex."""
+
+    record: Annotated[str, Field(pattern=r"^([0-9a-f]{2})+$")]
+
+
+class ReleaseAheadReader(OfChannel):
+    """A node's report to the leader that a reader that was ahead has come back with another offset."""
+
+    name: Annotated[str, Field(min_length=1, max_length=255)]
+    is_doubtful: bool = False
+
+
 class AheadReaderOperations:
     """Stores the refusals that the nodes report, and judges them as the relay receives more transactions."""
 
@@ -46,7 +60,7 @@ class AheadReaderOperations:
         """The records that the last review has left open, each with the GTIDs that had arrived for it."""
 
     @ForwardedLeaderOperation("PUT", AHEAD_READER_PATH)
-    async def record(self, request: schema.RecordAheadReader) -> str:
+    async def record(self, request: RecordAheadReader) -> str:
         """Record a refusal, unless no source is chosen yet."""
         choice, refusal = self._relay.state.choice, AheadReader.FromString(bytes.fromhex(request.record))
         if choice is not None and choice.address:
@@ -54,7 +68,7 @@ class AheadReaderOperations:
         return ""
 
     @ForwardedLeaderOperation("DELETE", AHEAD_READER_PATH)
-    async def release(self, request: schema.ReleaseAheadReader) -> str:
+    async def release(self, request: ReleaseAheadReader) -> str:
         """Drop the record of a reader that has come back with another offset."""
 
         def change(choice: SourceChoice) -> None:

@@ -8,10 +8,10 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError, UnavailableError
+from kingbus.admin.api.schema import Data, time_text
+from kingbus.admin.channels import models
 from kingbus.admin.channels.channel import Channel
-from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderRoute, LostReplyRetryRule, Route
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.users.changes import LeaderUserStore
@@ -25,6 +25,8 @@ from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.retention.purger import BinlogPurger
 from kingbus.relay.state.configuration import REPLICATION_CHANNELS_MAX
 from kingbus.relay.state.contents import copy_protobuf_message
+from kingbus.relay.state.gaps import is_binlog_file_complete
+from kingbus.relay.state.relay_state import RelayState
 
 REPLICA_DETACH_WAIT_SECONDS: Final = 2.0
 """Before refusing to remove a replication channel because replicas are connected, wait this long for them to disappear.
@@ -36,6 +38,26 @@ channel.
 """
 
 _log = get_logger("admin")
+
+
+class ChannelData(Data):
+    """A replication channel: one source server and the binlog files relayed from it. The default channel has an empty
+    name and the number 0.
+
+    `first_file` is the oldest stored binlog file, and `first_time` is the time of that file's first event. If
+    `first_is_complete` is false, a part of that file is not stored.
+    """
+
+    name: str
+    number: int
+    source: list[str]
+    started: bool
+    flavor: str
+    files: int
+    executed_gtid_set: str
+    first_file: str | None = None
+    first_time: str | None = None
+    first_is_complete: bool | None = None
 
 
 @dataclass(eq=False, kw_only=True)
@@ -62,10 +84,10 @@ class ChannelOperations:
         return sorted(self.channels())
 
     @Route("GET", "/channels", role=AdminApiRole.READ, summary="List the replication channels on this node")
-    def list_channels(self) -> list[replies.ChannelData]:
+    def list_channels(self) -> list[ChannelData]:
         """List the channels on this node, beginning with the default channel."""
         held = {name: each.relay.state for name, each in self.channels().items()}
-        return views.describe_channels(self.relays.state, held)
+        return describe_channels(self.relays.state, held)
 
     @LeaderRoute(
         "POST",
@@ -75,7 +97,7 @@ class ChannelOperations:
         description="An existing channel is left unchanged.",
         build_reply_method=list_channels,
     )
-    async def add(self, request: schema.AddChannel) -> str:
+    async def add(self, request: models.AddChannel) -> str:
         """Add a replication channel. Succeed also if it already exists, so that the request can be retried safely."""
         name = request.name
         async with self._lock:
@@ -103,7 +125,7 @@ class ChannelOperations:
         description="The user can then read only that replication channel, even through the default channel's port. If "
         "`name` is empty, the user reads the channel of the port to which it connects.",
     )
-    async def bind(self, request: schema.BindUser) -> str:
+    async def bind(self, request: models.BindUser) -> str:
         """Restrict all accounts with this user name to one replication channel, or lift the restriction if no channel
         is named.
         """
@@ -142,7 +164,7 @@ class ChannelOperations:
         build_reply_method=list_channels,
         retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
-    async def remove(self, request: schema.RemoveChannel) -> str:
+    async def remove(self, request: models.RemoveChannel) -> str:
         """Remove a replication channel with its source settings, binlog files, ports and accounts on all nodes.
 
         Raises NotFoundError for an unknown channel, and ConflictError if replicas are connected and `force` is not set.
@@ -178,3 +200,29 @@ class ChannelOperations:
                 )
             await trio.sleep(REPLICA_DETACH_WAIT_SECONDS / 10)
             attached = await self.purger.replicas.fetch_attached_replicas(number)
+
+
+def describe_channels(state: RelayState, held: Mapping[str, RelayState]) -> list[ChannelData]:
+    """Build the admin API's list of replication channels, default channel first. `held` maps channel names to their
+    states; a channel that is missing from `held` is shown as empty.
+    """
+    return [
+        _describe_channel(name, number, held.get(name) or RelayState(channel=number))
+        for name, number in {"": 0, **state.channels}.items()
+    ]
+
+
+def _describe_channel(name: str, number: int, state: RelayState) -> ChannelData:
+    config = state.source_config
+    return ChannelData(
+        name=name,
+        number=number,
+        source=list(config.addresses) if config is not None else [],
+        started=config is not None and config.started,
+        flavor=state.flavor,
+        files=len(state.files),
+        executed_gtid_set=str(state.executed),
+        first_file=state.files[0].served_name if state.files else None,
+        first_time=time_text(state.files[0].first_time) if state.files else None,
+        first_is_complete=is_binlog_file_complete(state.files[0]) if state.files else None,
+    )

@@ -2,9 +2,11 @@
 
 import time
 from collections import deque
-from typing import Final
+from typing import Annotated, Final
 
-from kingbus.admin.api import schema
+from pydantic import Field
+
+from kingbus.admin.api.schema import HostPort, OfChannel
 from kingbus.admin.common.operation import LeaderRoute
 from kingbus.base.texts import format_count_with_noun
 from kingbus.relay.accounts.roles import AdminApiRole
@@ -12,6 +14,29 @@ from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.state.instances import list_instances
 
 QUEUED_REPORTS_MAX: Final = 16
+
+
+class ServerEvent(OfChannel):
+    """A report about a database server. `identity` is its UUID, or `mariadb-server-ID`."""
+
+    address: HostPort
+    identity: Annotated[str, Field(max_length=100)] = ""
+
+
+class AppliedUndo(ServerEvent):
+    """A report that `recover undo` has committed. `gtids` and `tables` may be shortened."""
+
+    transactions: Annotated[int, Field(ge=1, lt=1 << 63)]
+    gtids: Annotated[str, Field(max_length=200)]
+    tables: Annotated[str, Field(max_length=200)]
+    rows: Annotated[int, Field(ge=0, lt=1 << 63)]
+    skipped: Annotated[int, Field(ge=0, lt=1 << 63)] = 0
+
+
+class SemiSyncOff(ServerEvent):
+    """A report that `source semi-sync off` has switched semi-sync off at a server."""
+
+    commits_hung: bool = False
 
 
 class CommandReports:
@@ -30,7 +55,7 @@ class CommandReports:
         role=AdminApiRole.OPERATE,
         summary="Record in the event journal that an undo was applied",
     )
-    async def note_undo(self, request: schema.AppliedUndo) -> str:
+    async def note_undo(self, request: AppliedUndo) -> str:
         text = (
             f"an operator undid {format_count_with_noun(request.transactions, 'transaction')} at "
             f"{self._address_of(request)} ({request.gtids}), which changed "
@@ -48,7 +73,7 @@ class CommandReports:
         role=AdminApiRole.OPERATE,
         summary="Record in the event journal that an operator has switched semi-sync off",
     )
-    async def note_semi_sync_off(self, request: schema.SemiSyncOff) -> str:
+    async def note_semi_sync_off(self, request: SemiSyncOff) -> str:
         address = self._address_of(request)
         text = f"an operator switched semi-sync off at {address}"
         if request.commits_hung:
@@ -63,7 +88,7 @@ class CommandReports:
         self._queued.clear()
         return events
 
-    def _address_of(self, report: schema.ServerEvent) -> str:
+    def _address_of(self, report: ServerEvent) -> str:
         """Return the server's recorded address, because the operator may have typed another."""
         choice, config = self._relay.state.choice, self._relay.state.source_config
         if choice is None or not report.identity:

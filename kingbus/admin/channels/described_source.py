@@ -3,10 +3,9 @@
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.codes import SEARCHING
 from kingbus.admin.api.errors import SourceRefusedError, UnavailableError
-from kingbus.admin.channels import source_keys
+from kingbus.admin.channels import models, source_keys
 from kingbus.admin.channels.held_semi_sync import hold_semi_sync
 from kingbus.admin.channels.source import SourceOperations, validate_start_from
 from kingbus.admin.channels.source_keys import ADDRESS, ADDRESS_KEYS, LOGIN_KEYS
@@ -102,7 +101,7 @@ class DescribedSource:
             async with self._source.stored.lock:
                 addresses = await self._change(wanted, changed, password)
             if addresses and self._relay.state.choice is not None:
-                await self._source.instances.change_approvals(schema.ChangeApprovals(add=addresses))
+                await self._source.instances.change_approvals(models.ChangeApprovals(add=addresses))
 
     async def _change(self, wanted: Mapping[str, str], changed: Collection[str], given: str) -> list[str]:
         """Return the addresses that are new."""
@@ -161,7 +160,7 @@ class DescribedSource:
             self._refuse_to_leave_waiting_commits()
             await self._source.stored.encrypt_password_into_config(before, password)
             before = self._source.apply_trial_restore_limits(before)
-            await self._source.switch_source(before, password, schema.Failover(to=address))
+            await self._source.switch_source(before, password, models.Failover(to=address))
         except SourceRefusedError as error:
             if isinstance(error.__cause__, ServerRefusedError):
                 raise

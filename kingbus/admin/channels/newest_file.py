@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.admin.api import schema
+from kingbus.admin.channels import models
 from kingbus.admin.common.operation import ForwardedLeaderOperation
 from kingbus.base.errors import KingbusError
 from kingbus.base.problems import get_problem_kind
@@ -35,7 +35,7 @@ class NewestFileReporter:
         self._asked_at = float("-inf")
 
     @ForwardedLeaderOperation("PUT", NEWEST_FILE_PATH)
-    async def exchange(self, request: schema.NewestSourceFile) -> dict[str, Any]:
+    async def exchange(self, request: models.NewestSourceFile) -> dict[str, Any]:
         """Take note of the newest file that a node has heard of, and return the newest that is known."""
         self._newest.note(SourceFile(request.epoch, request.name))
         if request.asks_source:

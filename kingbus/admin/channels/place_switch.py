@@ -12,9 +12,9 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.codes import ALREADY_SOURCE, SEARCHING, SOURCE_BEHIND
 from kingbus.admin.api.errors import BadRequestError, ConflictError, SourceRefusedError, UnavailableError
+from kingbus.admin.channels import models
 from kingbus.admin.channels.source_switch import (
     FAILOVER_REPLY_SECONDS_MAX,
     SourceFailover,
@@ -56,7 +56,7 @@ class PlaceSwitch:
     failover: SourceFailover
     propose: Callable[[Command], Awaitable[None]]
 
-    async def fail_over(self, stored: SourceConfig, password: str, request: schema.Failover) -> tuple[str, list[str]]:
+    async def fail_over(self, stored: SourceConfig, password: str, request: models.Failover) -> tuple[str, list[str]]:
         """Go on at the server `request.to`. Return its address, and notes for the operator."""
         if request.leave_out:
             raise BadRequestError(

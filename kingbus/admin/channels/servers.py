@@ -3,17 +3,20 @@ manages the ports themselves.
 """
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Final
+from typing import Annotated, Final, Self
 
 import trio
+from pydantic import Field, StrictBool, model_validator
 
-from kingbus.admin.api import replies, schema
+from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ForbiddenError, UnavailableError
 from kingbus.admin.api.member_requests import Forward, unpacked
+from kingbus.admin.api.schema import PASSWORD_CHARACTERS_MAX, Data, ListenAddress, OfChannel
+from kingbus.admin.channels import models
 from kingbus.admin.channels.channel import Channel
-from kingbus.admin.common import views
+from kingbus.admin.channels.models import ReplicaData, ServerStatusData, describe_replica
 from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import (
     WRITE_ROUTE_ERROR_STATUSES,
@@ -26,16 +29,101 @@ from kingbus.admin.common.proposals import propose
 from kingbus.admin.users.capture import reject_shadowing_restricted_user
 from kingbus.admin.users.changes import UserOperations
 from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.logins import PASSWORD_IN_NAME_MESSAGE, USER_CHARACTERS_MAX, name_contains_password
 from kingbus.base.pb.command_pb2 import Command, ServerConfig
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
 from kingbus.relay.accounts.roles import AdminApiCaller, AdminApiRole
 from kingbus.relay.log.newest import find_newest_transaction
 from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.replicas.connections import ReplicaStatus
 from kingbus.relay.state.accounts import ANY_HOST
+from kingbus.relay.state.relay_state import RelayState
 from kingbus.relay.state.secure_transport import get_tls_source
 
 SET_LISTENER_CONFIG_PATH: Final = "/internal/server"
+
+
+class StartServer(OfChannel):
+    """A request to open the port for replicas at `addr` on the node that receives the request.
+
+    The cluster's users can log in there. `user` and `password` add an account for this node only. With `admin`, that
+    account may also run PURGE and KILL.
+    """
+
+    addr: ListenAddress
+    user: Annotated[str, Field(max_length=USER_CHARACTERS_MAX)] = ""
+    password: Annotated[str, Field(max_length=PASSWORD_CHARACTERS_MAX)] = ""
+    admin: StrictBool = False
+
+    @model_validator(mode="after")
+    def _has_a_whole_account_or_none(self) -> Self:
+        if self.user and "password" not in self.model_fields_set:
+            raise ValueError("password is required with user")
+        if not self.user and (self.password or self.admin):
+            raise ValueError("user is required with password or admin")
+        return self
+
+    @model_validator(mode="after")
+    def _has_only_a_name(self) -> Self:
+        if name_contains_password(self.user, self.password):
+            raise ValueError(f"user {PASSWORD_IN_NAME_MESSAGE}")
+        return self
+
+
+class SourceNodeData(Data):
+    """A kingbus node that replicas can use as their replication source.
+
+    `up` says whether the node that answers the request can reach this node. A node that is `leaving` is about to close
+    its port for replicas, or cannot store new transactions.
+    """
+
+    name: str
+    host: str
+    port: int
+    up: bool
+    leader: bool
+    leaving: bool
+
+
+class NewestData(Data):
+    """The location of the newest transaction in the relay's binary log: it begins at `position` of `file`, and no other
+    transaction begins before the position `end`.
+
+    If there is no transaction, `end` is null, and `file` and `position` give the start of the last binlog file, if any.
+    """
+
+    file: str | None
+    position: int
+    end: int | None
+    gtid: str | None
+    is_current: bool
+    """Whether this node had applied all committed Raft log entries when it answered, as confirmed by the leader. If
+    false, newer transactions may exist.
+    """
+
+
+class ReplicaSourcesData(Data):
+    """The kingbus nodes that replicas can connect to. `group_name` identifies the cluster in MySQL's asynchronous
+    connection failover, which lets a replica switch between these nodes.
+    """
+
+    group_name: str
+    flavor: str
+    version: str
+    by_position: bool
+    """Whether replicas must connect by binlog file and position, because the source has no GTIDs."""
+    primary_ids: list[int]
+    """For MariaDB: the `server_id` of every server that has been the relay's source, and of the servers on which the
+    relayed transactions were first committed.
+    """
+    nodes: list[SourceNodeData]
+    tls_source: str = ""
+    """The source's address if it has used TLS. Commands and guards then do not log in there without TLS."""
+    purged_gtid_set: str = ""
+    """The GTID set that a new replica must already have executed, because these transactions are neither in the relay's
+    binlog files nor in the binlog archive.
+    """
 
 
 class ListenerConfigStore:
@@ -79,7 +167,7 @@ class ReplicaPortOperations:
         summary="Listen for replicas on this node",
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
     )
-    async def start(self, request: schema.StartServer, call: HttpRequestContext) -> str:
+    async def start(self, request: StartServer, call: HttpRequestContext) -> str:
         """Open this node's port for replicas, and save its address and account in the Raft log so that it reopens after
         a restart.
         """
@@ -89,7 +177,7 @@ class ReplicaPortOperations:
         await listener.start(request.addr, request.user, request.password, admin=request.admin)
         return ""
 
-    async def _check_listener_user_allowed(self, request: schema.StartServer, caller: AdminApiCaller) -> None:
+    async def _check_listener_user_allowed(self, request: StartServer, caller: AdminApiCaller) -> None:
         """Raise ForbiddenError if the account that `server start` would create needs rights that the caller lacks, or
         would override an existing account that the caller may not change.
         """
@@ -116,7 +204,7 @@ class ReplicaPortOperations:
                 hint="repeat `kingbus server start` with a different --user",
             )
 
-    async def _would_shadow_cluster_user(self, request: schema.StartServer) -> bool:
+    async def _would_shadow_cluster_user(self, request: StartServer) -> bool:
         """Return whether `server start` would create a node-local account that overrides a cluster-wide account of the
         same name, and does not do so already.
         """
@@ -155,12 +243,12 @@ class ReplicaPortOperations:
         error_statuses=(404,),
         has_large_reply=True,
     )
-    async def status(self, channel: ChannelName = "") -> replies.ServerStatusData:
+    async def status(self, channel: ChannelName = "") -> models.ServerStatusData:
         of = self.channel(channel)
-        shown = views.describe_listener_status(
+        shown = describe_listener_status(
             of.relay.state, of.relay.state.servers.get(self.node.status().member_id), running=of.listener.is_running
         )
-        replicas = await trio.to_thread.run_sync(views.describe_connected_replicas, of.listener.replicas())
+        replicas = await trio.to_thread.run_sync(describe_connected_replicas, of.listener.replicas())
         return shown.model_copy(update={"slaves": replicas})
 
     @Route(
@@ -170,7 +258,7 @@ class ReplicaPortOperations:
         summary="Show the binlog position of the newest transaction",
         error_statuses=(404,),
     )
-    async def newest(self, channel: ChannelName = "") -> replies.NewestData:
+    async def newest(self, channel: ChannelName = "") -> NewestData:
         """Return the binlog file and position of the newest transaction. `kingbus server check` reads that transaction
         from every node to test that replicas are served.
         """
@@ -181,11 +269,11 @@ class ReplicaPortOperations:
         with log.guard_long_read():
             found = await find_newest_transaction(log)
         if found is not None:
-            return replies.NewestData(
+            return NewestData(
                 file=found.file, position=found.position, end=found.end, gtid=found.gtid or None, is_current=is_current
             )
         files = log.state.files
-        return replies.NewestData(
+        return NewestData(
             file=files[-1].served_name if files else None,
             position=max(FIRST_EVENT_POSITION, files[-1].cut_position if files else 0),
             end=None,
@@ -201,12 +289,12 @@ class ReplicaPortOperations:
         reveals_no_table_data=True,
         error_statuses=(404,),
     )
-    def nodes(self, channel: ChannelName = "") -> replies.ReplicaSourcesData:
+    def nodes(self, channel: ChannelName = "") -> ReplicaSourcesData:
         """List the nodes that accept replicas, with the settings that a replica needs to fail over between
         these nodes.
         """
         properties, state = self.channel(channel).properties, self.channel(channel).relay.state
-        return replies.ReplicaSourcesData(
+        return ReplicaSourcesData(
             group_name=properties.group_name,
             flavor=properties.flavor,
             version=properties.version,
@@ -215,7 +303,7 @@ class ReplicaPortOperations:
             primary_ids=properties.mariadb_primary_server_ids(),
             purged_gtid_set=properties.gtid_purged(),
             nodes=[
-                replies.SourceNodeData(
+                SourceNodeData(
                     name=node.name,
                     host=node.host,
                     port=node.port,
@@ -229,3 +317,28 @@ class ReplicaPortOperations:
                 if self.relays.state.has_final_server_ids
             ],
         )
+
+
+def describe_listener_status(state: RelayState, config: ServerConfig | None, *, running: bool) -> ServerStatusData:
+    """Build the admin API's status of the port on which this node serves replicas. The caller fills in the connected
+    replicas (`slaves`).
+    """
+    users = list(config.users) if config is not None else []
+    return ServerStatusData(
+        status="running" if running else "stopped",
+        addr=config.address if config is not None else "",
+        user=users[0].name if users else "",
+        slaves=[],
+        current_gtid=state.last_complete_gtid,
+        last_binlog_file=state.visible.served_name,
+        last_file_position=state.visible.position,
+        executed_gtid_set=str(state.executed),
+        purged_gtid_set=str(state.purged.subtract(state.waived_gtids)),
+    )
+
+
+def describe_connected_replicas(attached: Iterable[ReplicaStatus]) -> list[ReplicaData]:
+    """Convert the status of each replica that is connected to this node to its admin API model.
+    Call this in a thread, because there may be thousands.
+    """
+    return [describe_replica(each) for each in attached]

@@ -7,9 +7,10 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.admin.api import replies, schema
+from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, SourceRefusedError
 from kingbus.admin.api.member_requests import Forward
+from kingbus.admin.channels import models
 from kingbus.admin.channels.ahead_readers import AheadReaderOperations
 from kingbus.admin.channels.command_reports import CommandReports
 from kingbus.admin.channels.held_semi_sync import (
@@ -255,7 +256,7 @@ class SourceOperations:
         error_statuses=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=_ADDRESS_FIELDS,
     )
-    async def start(self, request: schema.StartSource) -> str:
+    async def start(self, request: models.StartSource) -> str:
         """Test the login to the source server and its settings, save the connection settings, and start replicating. An
         empty request uses the saved settings.
         """
@@ -284,7 +285,7 @@ class SourceOperations:
         error_statuses=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=_ADDRESS_FIELDS,
     )
-    async def store(self, request: schema.StartSource) -> str:
+    async def store(self, request: models.StartSource) -> str:
         """Save the connection settings of a source server without starting replication. Return a warning if a node's
         disk quota (`reserve-data-size`) is too small for the source's binlog files.
         """
@@ -301,7 +302,7 @@ class SourceOperations:
         error_statuses=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=_ADDRESS_FIELDS,
     )
-    async def change_stored(self, request: schema.ChangeStoredSource) -> str:
+    async def change_stored(self, request: models.ChangeStoredSource) -> str:
         """Update the saved settings for connecting to the source server. Omitted fields keep their values. While
         replication runs, only `semi_sync` can be changed.
         """
@@ -342,13 +343,13 @@ class SourceOperations:
         """Keep new settings from replacing a lost source at which semi-sync is known to have failed."""
         stored, choice = self._channel_log.state.source_config, self._channel_log.state.choice
         if stored is not None and stored.semi_sync and choice is not None and choice.unsafe:
-            request = schema.Failover.model_construct(to=self._receiver.records.choice(config).address)
+            request = models.Failover.model_construct(to=self._receiver.records.choice(config).address)
             before = copy_with_addresses(config, list(stored.addresses))
             before.semi_sync = True
             await self._failover.refuse_to_abandon_commits(before, password, request, choice.unsafe)
 
     async def _store_source_settings_if_stopped(
-        self, requested: Callable[[SourceConfig | None], schema.StartSource], *, sets_semi_sync: bool
+        self, requested: Callable[[SourceConfig | None], models.StartSource], *, sets_semi_sync: bool
     ) -> str:
         async with self.stored.lock:
             stored = self._channel_log.state.source_config
@@ -378,7 +379,7 @@ class SourceOperations:
         return ""
 
     @ForwardedLeaderOperation("PUT", CHANGE_SOURCE_PATH)
-    async def change(self, request: schema.ChangeSource) -> str:
+    async def change(self, request: models.ChangeSource) -> str:
         """Apply a CHANGE REPLICATION SOURCE TO statement to the saved source settings; omitted settings keep their
         values. Raises ConflictError while replication is running.
         """
@@ -420,26 +421,26 @@ class SourceOperations:
         "source. Otherwise nothing changes. A relay without GTIDs looks for its place in that server's binary log; "
         "while that takes longer, the reply is 502 with the code `searching`, and the request can be repeated.",
         body_is_optional=True,
-        reply_data_type=replies.FailoverData,
+        reply_data_type=models.FailoverData,
         error_statuses=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=("to",),
         lost_reply_hint=_lost_failover_reply_hint,
         retry_rule=LostReplyRetryRule(
             already_done_http_status=409,
             is_done=_has_failed_over,
-            build_success_reply=lambda _applied, body: replies.FailoverData(
+            build_success_reply=lambda _applied, body: models.FailoverData(
                 mysql_addr=body["to"], notes=[]
             ).model_dump(),
         ),
     )
-    async def fail_over(self, request: schema.Failover) -> dict[str, Any]:
+    async def fail_over(self, request: models.Failover) -> dict[str, Any]:
         async with self.stored.lock:
             self.guards.refuse_outdated_switch(request)
             address, notes = await self.switch_source(self.stored.config(), self.stored.password(), request)
-        return replies.FailoverData(mysql_addr=address, notes=notes).model_dump()
+        return models.FailoverData(mysql_addr=address, notes=notes).model_dump()
 
     async def switch_source(
-        self, config: SourceConfig, password: str, request: schema.Failover
+        self, config: SourceConfig, password: str, request: models.Failover
     ) -> tuple[str, list[str]]:
         """Fail over with these settings, and return the address and notes. The caller holds the lock."""
         if (notes := await self._failover.lift_reader_stops(request)) and self._receiver.status().status == "running":
@@ -471,7 +472,7 @@ class SourceOperations:
             is_done=_has_accepted_gap,
         ),
     )
-    async def accept_gap(self, request: schema.AcceptGap) -> str:
+    async def accept_gap(self, request: models.AcceptGap) -> str:
         if bool(request.gtid_set) == bool(request.place):
             raise BadRequestError("name either gtid_set or place")
         gtids = _parse_request_gtid_set(request.gtid_set) if request.gtid_set else GtidSet()
@@ -496,7 +497,7 @@ class SourceOperations:
         error_statuses=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=(),
     )
-    async def give_up(self, request: schema.GiveUp) -> str:
+    async def give_up(self, request: models.GiveUp) -> str:
         gtids = _parse_request_gtid_set(request.gtid_set)
         async with self.stored.lock:
             await self._gaps.give_up_transactions(self.stored.config(), self.stored.password(), gtids)
@@ -510,7 +511,7 @@ class SourceOperations:
         description="If the restored server later becomes the source, the relay continues "
         "without the skipped transactions.",
     )
-    async def note_left_out(self, request: schema.LeftOut) -> str:
+    async def note_left_out(self, request: models.LeftOut) -> str:
         gtids = _parse_request_gtid_set(request.gtid_set) if request.gtid_set else GtidSet()
         async with self.stored.lock:
             if request.only:
@@ -551,7 +552,7 @@ class SourceOperations:
         # If the Raft log already has a list of servers that automatic failover may log in to, add the addresses from
         # the configuration file to that list.
         if self._channel_log.state.choice is not None:
-            await self.instances.change_approvals(schema.ChangeApprovals(add=config.addresses[:]))
+            await self.instances.change_approvals(models.ChangeApprovals(add=config.addresses[:]))
 
     async def release_held_semi_sync(self) -> None:
         """Switch on the semi-sync that `store_initial_source` held back, once every founder has been heard."""
@@ -635,7 +636,7 @@ class SourceOperations:
             if not (changes := self.find_command_line_changes(named)):
                 return
             stored = self._channel_log.state.source_config or SourceConfig()
-            change = schema.ChangeStoredSource.model_construct(set(changes), **changes)
+            change = models.ChangeStoredSource.model_construct(set(changes), **changes)
             config, _ = self._build_changed_config(
                 lambda before: merge_source_change(before, change), sets_semi_sync=False
             )
@@ -680,7 +681,7 @@ class SourceOperations:
         return self._receiver.status().status in {"running", "connecting"}
 
     def _build_changed_config(
-        self, requested: Callable[[SourceConfig | None], schema.StartSource], *, sets_semi_sync: bool
+        self, requested: Callable[[SourceConfig | None], models.StartSource], *, sets_semi_sync: bool
     ) -> tuple[SourceConfig, str]:
         """Return the changed settings and their password. Semi-sync stays held unless the operator sets it."""
         stored = self._channel_log.state.source_config
@@ -689,7 +690,7 @@ class SourceOperations:
         config, password = self._build_config_from_request(requested(release_semi_sync(stored)))
         return hold_semi_sync(config), password
 
-    def _build_config_from_request(self, request: schema.StartSource) -> tuple[SourceConfig, str]:
+    def _build_config_from_request(self, request: models.StartSource) -> tuple[SourceConfig, str]:
         if not request.model_fields_set:
             raise BadRequestError(
                 "replication cannot start, because no source is stored in the cluster's configuration",

@@ -10,9 +10,9 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError
 from kingbus.admin.api.validation import build_invalid_request_error
+from kingbus.admin.channels import models
 from kingbus.base.pb.command_pb2 import SourceConfig
 from kingbus.relay.source.session_plan import get_requested_mode
 
@@ -20,7 +20,7 @@ DEFAULT_MYSQL_PORT = 3306
 """The MySQL port that is assumed for the source if none was ever configured."""
 
 
-def apply_change_source_sql(stored: SourceConfig | None, change: schema.ChangeSource) -> schema.StartSource:
+def apply_change_source_sql(stored: SourceConfig | None, change: models.ChangeSource) -> models.StartSource:
     """Merge the options of a CHANGE REPLICATION SOURCE TO statement into the saved source settings, and return the
     complete settings. Raises BadRequestError if they are invalid.
     """
@@ -41,7 +41,7 @@ def apply_change_source_sql(stored: SourceConfig | None, change: schema.ChangeSo
         return source.model_copy(update={**kept, "tls": _tls_settings_after_change(before, change)})
 
 
-def merge_source_change(stored: SourceConfig | None, change: schema.ChangeStoredSource) -> schema.StartSource:
+def merge_source_change(stored: SourceConfig | None, change: models.ChangeStoredSource) -> models.StartSource:
     """Fill in a partial update of the source's connection settings from the saved settings, and return a complete
     `StartSource` request.
 
@@ -63,24 +63,24 @@ def merge_source_change(stored: SourceConfig | None, change: schema.ChangeStored
         return _validate_source_settings(before, **(kept | given), tls=_merge_tls_settings(before, change.tls))
 
 
-def _validate_source_settings(before: SourceConfig, **fields: object) -> schema.StartSource:
+def _validate_source_settings(before: SourceConfig, **fields: object) -> models.StartSource:
     """Validate new source settings without checking the already saved host names again. A mistyped host that was saved
     earlier would otherwise block every further change.
     """
-    return schema.StartSource.model_validate(fields, context=tuple(before.addresses))
+    return models.StartSource.model_validate(fields, context=tuple(before.addresses))
 
 
-def _merge_tls_settings(before: SourceConfig, change: schema.ChangedTls | None) -> schema.SourceTls | None:
+def _merge_tls_settings(before: SourceConfig, change: models.ChangedTls | None) -> models.SourceTls | None:
     if change is None and not before.HasField("tls"):
         return None
-    given = change if change is not None else schema.ChangedTls()
+    given = change if change is not None else models.ChangedTls()
     mode = given.mode or before.tls.mode or "preferred"
     if given.mode is None and given.ca and not mode.startswith("verify"):
         # Verify the source's certificate, because naming a CA file implies that the file should be used.
         mode = "verify-ca"
     elif given.mode is None and given.cert and mode == "disabled":
         mode = "required"
-    return schema.SourceTls(
+    return models.SourceTls(
         mode=mode,
         ca=before.tls.ca if given.ca is None else given.ca,
         cert=before.tls.cert if given.cert is None else given.cert,
@@ -96,7 +96,7 @@ def _convert_validation_errors() -> Iterator[None]:
         raise build_invalid_request_error(error.errors(include_url=False)) from None
 
 
-def _addresses_after_change(before: SourceConfig, change: schema.ChangeSource) -> list[str]:
+def _addresses_after_change(before: SourceConfig, change: models.ChangeSource) -> list[str]:
     if change.host is None and change.port is None:
         return list(before.addresses)
     first = before.addresses[0] if before.addresses else f":{DEFAULT_MYSQL_PORT}"
@@ -108,13 +108,13 @@ def _addresses_after_change(before: SourceConfig, change: schema.ChangeSource) -
     return [f"{host}:{change.port if change.port is not None else port}"]
 
 
-def _tls_settings_after_change(before: SourceConfig, change: schema.ChangeSource) -> schema.SourceTls | None:
+def _tls_settings_after_change(before: SourceConfig, change: models.ChangeSource) -> models.SourceTls | None:
     stored = before.tls
     given = (change.ssl, change.ssl_verify, change.ssl_ca, change.ssl_cert, change.ssl_key)
     if all(each is None for each in given):
         if not before.HasField("tls"):
             return None
-        return schema.SourceTls(mode=stored.mode or "preferred", ca=stored.ca, cert=stored.cert, key=stored.key)
+        return models.SourceTls(mode=stored.mode or "preferred", ca=stored.ca, cert=stored.cert, key=stored.key)
     ca = change.ssl_ca if change.ssl_ca is not None else stored.ca
     # The statement sets at least one TLS option. If SOURCE_SSL itself is omitted, use TLS unless the saved mode is
     # `disabled`.
@@ -128,7 +128,7 @@ def _tls_settings_after_change(before: SourceConfig, change: schema.ChangeSource
         mode = "verify-identity"
     else:
         mode = "verify-ca" if ca else "required"
-    return schema.SourceTls(
+    return models.SourceTls(
         mode=mode,
         ca=ca,
         cert=change.ssl_cert if change.ssl_cert is not None else stored.cert,

@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any
 
-from kingbus.admin.api import replies
 from kingbus.admin.api.errors import ForwardedError, status_of
 from kingbus.admin.api.member_requests import Forward
+from kingbus.admin.channels import models
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.leader_status import BODY_WITHOUT_GTID_SETS, CHECKS_START_KEY, SOURCE_STATUS_PATH
 from kingbus.admin.common.audit import who_paused_guards
@@ -52,7 +52,7 @@ class SourceStatus:
         SOURCE_STATUS_PATH,
         role=AdminApiRole.READ,
         summary="Show the status of replication from the source",
-        reply_data_type=replies.SyncerStatusData,
+        reply_data_type=models.SyncerStatusData,
         error_statuses=(404, 503),
         has_large_reply=True,
     )
@@ -96,7 +96,7 @@ class SourceStatus:
         "With `planned`, a server is judged as for a switchover with `--as`. "
         "With `read_ddl`, the reply has `redefined_columns`. "
         "Nothing is changed, but the request is audited, unless it is a guard's routine check of a known server.",
-        reply_data_type=list[replies.CandidateData],
+        reply_data_type=list[models.CandidateData],
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
         dials=("to",),
     )
@@ -137,7 +137,7 @@ class SourceStatus:
         summary="The recorded database servers, and whether each could be promoted",
         description="With `compare`, the leader first logs in to each database server with "
         "the replication account and compares its transactions with the relay's.",
-        reply_data_type=list[replies.InstanceData],
+        reply_data_type=list[models.InstanceData],
         error_statuses=(404, 503),
     )
     async def instances(self, *, compare: bool = True, channel: ChannelName = "") -> list[dict[str, Any]]:

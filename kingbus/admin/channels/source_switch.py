@@ -17,9 +17,9 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.codes import ALREADY_SOURCE, OTHER_PROMOTION
 from kingbus.admin.api.errors import BadRequestError, ConflictError, SourceRefusedError, UnavailableError
+from kingbus.admin.channels import models
 from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
@@ -119,7 +119,7 @@ class SourceFailover:
         self._propose = propose
 
     async def evaluate_failover_candidates(
-        self, stored: SourceConfig, password: str, request: schema.CompareCandidates
+        self, stored: SourceConfig, password: str, request: models.CompareCandidates
     ) -> list[PromotionAssessment]:
         """Predict, without changing anything, whether a failover to each configured server would succeed. If
         `request.to` is set, check only that server.
@@ -141,7 +141,7 @@ class SourceFailover:
         return await self._receiver.candidates.rank_failover_candidates(logins, context, reads_ddl=request.read_ddl)
 
     async def fail_over(
-        self, stored: SourceConfig, password: str, request: schema.Failover, *, loss: str = ""
+        self, stored: SourceConfig, password: str, request: models.Failover, *, loss: str = ""
     ) -> tuple[str, list[str]]:
         """Make the relay replicate from the server `request.to`, by default the next configured address after the
         current source.
@@ -261,7 +261,7 @@ class SourceFailover:
         return address, notes + await self.wait_for_first_event(address, answer_at)
 
     async def refuse_to_abandon_commits(
-        self, stored: SourceConfig, password: str, request: schema.Failover, doubt: str
+        self, stored: SourceConfig, password: str, request: models.Failover, doubt: str
     ) -> None:
         """Raise SourceRefusedError if the source is lost, and `doubt` says why it may have commits of its own."""
         choice = self._receiver.records.choice(stored)
@@ -305,7 +305,7 @@ class SourceFailover:
         if self._receiver.records.lowest_version() >= MIN_VERSION_FOR_READER_STOPS:
             accept_other_columns(choice, tables, self._relay.state.epoch + is_new_epoch)
 
-    async def lift_reader_stops(self, request: schema.Failover) -> list[str]:
+    async def lift_reader_stops(self, request: models.Failover) -> list[str]:
         """Let readers pass their stops, if the request names the present source and accepts that. Return a note."""
         choice = self._relay.state.choice
         if choice is None or not (choice.reader_stops and request.accept_unproven and request.to == choice.address):
@@ -328,7 +328,7 @@ class SourceFailover:
             choice.number += 1
             choice.copies.add(own=copy.own.encode(), originals=copy.originals.encode())
 
-    async def _refuse_before_pause(self, login: SourceLoginParameters, request: schema.Failover) -> None:
+    async def _refuse_before_pause(self, login: SourceLoginParameters, request: models.Failover) -> None:
         """Refuse a needless or hopeless failover without interrupting replication."""
         examined = await self.examine_candidate(login, _build_failover_context(request))
         if self._already_replicates_from(login.config, examined):
@@ -600,7 +600,7 @@ class SourceFailover:
 
 
 def _build_candidate_login(
-    stored: SourceConfig, password: str, address: str, request: schema.Accepting, *, is_trusted: bool
+    stored: SourceConfig, password: str, address: str, request: models.Accepting, *, is_trusted: bool
 ) -> SourceLoginParameters:
     left_out = _parse_gtids("leave_out", request.leave_out)
     return SourceLoginParameters(
@@ -673,17 +673,17 @@ def _describe_what_readers_lack(examined: ServerExamination, choice: SourceChoic
     return notes
 
 
-def _build_failover_context(request: schema.Accepting) -> SourceDecisionContext:
+def _build_failover_context(request: models.Accepting) -> SourceDecisionContext:
     return SourceDecisionContext(
         is_failover=True,
         is_requested_by_operator=True,
         accepts_unverified_history=request.accept_unproven,
         accepts_loss=request.accept_loss,
-        is_switch_by_hand=isinstance(request, schema.Failover) and not request.promotion,
+        is_switch_by_hand=isinstance(request, models.Failover) and not request.promotion,
     )
 
 
-def _check_no_promotion_conflict(choice: SourceChoice, address: str, request: schema.Failover) -> None:
+def _check_no_promotion_conflict(choice: SourceChoice, address: str, request: models.Failover) -> None:
     """Raise ConflictError if a failover to `address` conflicts with the unfinished promotion of another replica, or if
     the promotion that this failover is part of has been called off.
     """
@@ -702,7 +702,7 @@ def _raise_if_candidate_refused(decision: SourceDecision, codes: Iterable[Source
         raise SourceRefusedError(decision.text, hint=decision.hint)
 
 
-def _build_source_choice(examined: ServerExamination, request: schema.Accepting, waived: GtidSet) -> SourceChoice:
+def _build_source_choice(examined: ServerExamination, request: models.Accepting, waived: GtidSet) -> SourceChoice:
     """Build the `SourceChoice` record that makes the examined server the new source. Because an operator named the
     server, it is chosen even if it was the source before an earlier failover.
     """

@@ -4,8 +4,8 @@ the Raft log.
 
 from typing import Final
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError, SourceRefusedError, UnavailableError
+from kingbus.admin.channels import models
 from kingbus.admin.common.operation import WRITE_ROUTE_ERROR_STATUSES, LeaderRoute
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
@@ -134,7 +134,7 @@ class StoredSourceSettings:
         error_statuses=(*WRITE_ROUTE_ERROR_STATUSES, 502),
         dials=(),
     )
-    async def change_password(self, request: schema.SourcePassword) -> str:
+    async def change_password(self, request: models.SourcePassword) -> str:
         """Test a new replication password by logging in to the current source, and then save it.
         Replication is not interrupted.
         """

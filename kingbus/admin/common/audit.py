@@ -15,8 +15,9 @@ from typing import Annotated, Any, Final
 
 import trio
 
-from kingbus.admin.api import replies, schema
+from kingbus.admin.api import schema
 from kingbus.admin.api.member_requests import Forward, unpacked
+from kingbus.admin.api.schema import Data
 from kingbus.admin.common.operation import ForwardedLeaderOperation, QueryParameter, Route
 from kingbus.admin.common.proposals import propose
 from kingbus.base.errors import KingbusError
@@ -83,6 +84,21 @@ _URL_PASSWORD_PATTERN: Final = re.compile(r"(?<!\S)((?>(?:[^\s@:]*://)?)[^\s@:]*
 _WHITESPACE_PATTERN: Final = re.compile(r"\s")
 
 _log = get_logger("audit")
+
+
+class AuditData(Data):
+    """An audit log entry: who requested which change through which node, and whether the change was `done` or refused.
+    `body` is the request body without secrets.
+    """
+
+    time: str
+    who: str
+    address: str
+    node: str
+    action: str
+    body: Any
+    done: bool
+    refusal: str
 
 
 class LeaderAuditLogAppender:
@@ -283,7 +299,7 @@ class AuditLogWriter:
         summary="The audit log",
         description="Returns the newest `limit` lines of the audit log, oldest first.",
     )
-    def last(self, limit: Annotated[int, QueryParameter(ge=1, le=LINES_MAX)] = LINES_MAX) -> list[replies.AuditData]:
+    def last(self, limit: Annotated[int, QueryParameter(ge=1, le=LINES_MAX)] = LINES_MAX) -> list[AuditData]:
         return [_audit_line_to_reply(line) for line in self._held()[-limit:]]
 
 
@@ -304,8 +320,8 @@ def _fraction_of_audit_capacity(lines: Sequence[AuditLine]) -> float:
     return max(len(lines) / LINES_MAX, sum(line.ByteSize() for line in lines) / BYTES_MAX)
 
 
-def _audit_line_to_reply(line: AuditLine) -> replies.AuditData:
-    return replies.AuditData(
+def _audit_line_to_reply(line: AuditLine) -> AuditData:
+    return AuditData(
         time=schema.time_text(line.time / 1e6) or "",
         who=line.who,
         address=line.address,

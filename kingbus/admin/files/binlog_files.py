@@ -1,18 +1,19 @@
 """The routes for the binlog files that this node stores: their list, their events and their bytes."""
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from typing import Annotated, Final
 
 import trio
 
-from kingbus.admin.api import replies
 from kingbus.admin.api.errors import BadRequestError, NotFoundError
+from kingbus.admin.api.schema import Data
 from kingbus.admin.channels.channel import Channel
-from kingbus.admin.common import views
 from kingbus.admin.common.operation import ChannelName, NonJsonReply, QueryParameter, Route
+from kingbus.admin.files import models
 from kingbus.admin.files.file_list import BinlogFileLister
 from kingbus.mysql.protocol.errors import MySQLError
 from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.sql.session import BinlogEventRow
 
 # This limits the binlog events in one reply to a few megabytes. A client gets the following events with the `from`
 # parameter.
@@ -35,6 +36,15 @@ _ByteOffsetParameter = Annotated[
 ]
 
 
+class EventData(Data):
+    file: str
+    position: int
+    event_type: str
+    server_id: int
+    end_position: int
+    info: str
+
+
 class BinlogFileRoutes:
     """Reads the binlog files of the node that received the request."""
 
@@ -47,7 +57,7 @@ class BinlogFileRoutes:
     @Route("GET", "/binlog/files", role=AdminApiRole.READ, summary="The files held", error_statuses=(404,))
     def files(
         self, channel: ChannelName = "", *, gtids: IncludeGtidsParameter = True
-    ) -> AsyncIterator[Sequence[replies.FileData]]:
+    ) -> AsyncIterator[Sequence[models.FileData]]:
         found = self._channel(channel)
         return self._lists.list_local_files(found.relay.state, found.archive, gtids=gtids)
 
@@ -65,7 +75,7 @@ class BinlogFileRoutes:
         position: _EventPositionParameter = 4,
         limit: Annotated[int, QueryParameter(ge=1, le=EVENTS_PER_REPLY_MAX)] = 100,
         channel: ChannelName = "",
-    ) -> list[replies.EventData]:
+    ) -> list[EventData]:
         """List the events of a binlog file from `position` on, like SHOW BINLOG EVENTS. Raises NotFoundError for an
         unknown file, and BadRequestError for an invalid position.
         """
@@ -75,7 +85,7 @@ class BinlogFileRoutes:
             raise BadRequestError(error.message) from error
         if found is None:
             raise NotFoundError(f"no such file: {file}")
-        return await trio.to_thread.run_sync(views.describe_binlog_events, found)
+        return await trio.to_thread.run_sync(describe_binlog_events, found)
 
     @Route(
         "GET",
@@ -103,3 +113,18 @@ class BinlogFileRoutes:
             raise NotFoundError(f"no such file: {file}")
         headers = {FILE_SIZE_HTTP_HEADER: str(chunk.total), FILE_CLOSED_HTTP_HEADER: str(chunk.closed).lower()}
         return NonJsonReply(content=chunk.data, media_type=_BINARY_MEDIA_TYPE, headers=headers)
+
+
+def describe_binlog_events(found: Iterable[BinlogEventRow]) -> list[EventData]:
+    """Convert binlog events to their reply models."""
+    return [
+        EventData(
+            file=event.file,
+            position=event.position,
+            event_type=event.event_type,
+            server_id=event.server_id,
+            end_position=event.end_position,
+            info=event.info,
+        )
+        for event in found
+    ]

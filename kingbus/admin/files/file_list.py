@@ -12,11 +12,14 @@ from zlib import compress, decompress
 
 import trio
 
-from kingbus.admin.api import replies
-from kingbus.admin.common import views
+from kingbus.admin.api.schema import time_text
+from kingbus.admin.files.models import ArchivedFileData, FileData
+from kingbus.base.pb import record_pb2
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.relay.log.file_content import iterate_missing_ranges
 from kingbus.relay.state.contents import copy_protobuf_message
+from kingbus.relay.state.gaps import follows_accepted_gap, is_binlog_file_complete, missing_before
 from kingbus.relay.state.relay_state import RelayState
 
 if TYPE_CHECKING:
@@ -53,7 +56,7 @@ class BinlogFileLister:
 
     async def list_local_files(
         self, state: RelayState, archive: Archiver | None, *, gtids: bool = True
-    ) -> AsyncIterator[Sequence[replies.FileData]]:
+    ) -> AsyncIterator[Sequence[FileData]]:
         """Yield API descriptions of this node's binlog files, a few at a time and oldest first. If `gtids` is false,
         omit `previous_gtids`.
         """
@@ -78,7 +81,7 @@ class BinlogFileLister:
         if taken:
             yield await trio.to_thread.run_sync(_format_binlog_files, texts, taken, state.epoch)
 
-    async def list_archived_files(self, archive: Archiver | None) -> AsyncIterator[Sequence[replies.ArchivedFileData]]:
+    async def list_archived_files(self, archive: Archiver | None) -> AsyncIterator[Sequence[ArchivedFileData]]:
         """Yield the archived files in batches, oldest first."""
         files = archive.files() if archive is not None else ()
         present = {file.key for file in files}
@@ -88,9 +91,9 @@ class BinlogFileLister:
             some = files[at : at + ARCHIVED_FILES_PER_CHUNK]
             yield await trio.to_thread.run_sync(self._format_archived_files, some)
 
-    def _format_archived_files(self, files: Sequence[ArchivedFile]) -> Sequence[replies.ArchivedFileData]:
+    def _format_archived_files(self, files: Sequence[ArchivedFile]) -> Sequence[ArchivedFileData]:
         return [
-            views.describe_archived_file(
+            describe_archived_file(
                 file,
                 previous_gtids=self._cached_gtid_set_text((file.key, "before"), file.gtids_before.copy),
                 gtids=self._cached_gtid_set_text((file.key, "in it"), partial(file.after.subtract, file.gtids_before)),
@@ -109,7 +112,7 @@ class BinlogFileLister:
 
 def _format_binlog_files(
     texts: dict[int, bytes], taken: Iterable[_FileToFormat], current_epoch: int
-) -> Sequence[replies.FileData]:
+) -> Sequence[FileData]:
     """Convert a batch of binlog files to admin API models. Cache each closed file's formatted previous-GTIDs text in
     `texts`.
     """
@@ -123,7 +126,7 @@ def _format_binlog_files(
         elif known is not _GTIDS_NOT_REQUESTED:
             text = _decompress_text(known)
         found.append(
-            views.describe_binlog_file(
+            describe_binlog_file(
                 row, previous_gtids=text, archived=archived, rising_name=rising_name, current_epoch=current_epoch
             )
         )
@@ -136,3 +139,54 @@ def _compress_text(text: str) -> bytes:
 
 def _decompress_text(text: bytes) -> str:
     return decompress(text).decode()
+
+
+def describe_archived_file(file: ArchivedFile, *, previous_gtids: str, gtids: str) -> ArchivedFileData:
+    """Build the admin API's description of an archived binlog file. `previous_gtids` is the GTID set executed before
+    the file, and `gtids` is the set that the file contains.
+    """
+    return ArchivedFileData(
+        name=file.row.served_name,
+        size=file.row.end_position,
+        epoch=file.row.epoch,
+        complete=is_binlog_file_complete(file.row),
+        first_index=file.row.first_index,
+        previous_gtids=previous_gtids,
+        gtids=gtids,
+        missing_before=str(missing_before(file.row)) or None,
+        follows_gap=follows_accepted_gap(file.row),
+        first_time=time_text(file.row.first_time),
+        last_time=time_text(file.row.last_time),
+        object=file.key,
+        sha256=file.sha256,
+        compression=file.compression,
+    )
+
+
+def describe_binlog_file(
+    row: record_pb2.FileRow, *, previous_gtids: str | None, archived: bool | None, rising_name: str, current_epoch: int
+) -> FileData:
+    """Build the admin API's description of a binlog file that this node stores.
+
+    `archived` is None if no binlog archive is configured, and `previous_gtids` is None if the client asked to omit GTID
+    sets.
+    """
+    return FileData(
+        name=row.served_name,
+        size=row.end_position,
+        epoch=row.epoch,
+        complete=is_binlog_file_complete(row),
+        first_index=row.first_index,
+        previous_gtids=previous_gtids,
+        first_time=time_text(row.first_time),
+        last_time=time_text(row.last_time),
+        last_received=time_text(row.last_received),
+        closed=row.closed,
+        gaps=list(iterate_missing_ranges(row)),
+        missing_before=str(missing_before(row)) or None,
+        follows_gap=follows_accepted_gap(row),
+        archived=archived,
+        source_name=row.name,
+        is_of_current_source=row.epoch == current_epoch,
+        connector_name=rising_name,
+    )

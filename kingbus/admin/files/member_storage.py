@@ -6,10 +6,13 @@ from typing import Annotated, Any, Final, Literal
 
 from pydantic import BaseModel
 
-from kingbus.admin.api import replies
 from kingbus.admin.api.errors import ForwardedError, NotFoundError, UnavailableError, status_of
+from kingbus.admin.api.schema import Data
 from kingbus.admin.common.operation import QueryParameter, Route
+from kingbus.admin.common.views import ProblemData
+from kingbus.admin.files import models
 from kingbus.admin.files.storage import RaftIndexParameter, RaftLogInspectionOperations
+from kingbus.admin.status.models import NodeStatusData
 from kingbus.base.errors import KingbusError
 from kingbus.base.problems import ProblemCode
 from kingbus.cluster.node.raft_driver import RaftDriver
@@ -22,6 +25,15 @@ STORAGE_RPC_SECONDS_MAX: Final = 20.0
 _MemberName = Annotated[str, QueryParameter(max_length=255, description="of the member")]
 _ERROR_STATUSES: Final = (400, 404, 410, 503)
 _PURGED: Final = {410: {"description": "purged, or passed already"}}
+
+
+class LogExtentData(Data):
+    """The Raft log entries that a member has applied. `problems` says if its log differs from other members'."""
+
+    first_index: int
+    applied_index: int
+    version: str
+    problems: list[ProblemData]
 
 
 class _Question(BaseModel):
@@ -44,7 +56,7 @@ class MemberStorageOperations:
 
     node: RaftDriver
     transport: Transport
-    status: Callable[[], Awaitable[replies.NodeStatusData]]
+    status: Callable[[], Awaitable[NodeStatusData]]
     storage: Callable[[], RaftLogInspectionOperations]
 
     @Route(
@@ -54,8 +66,8 @@ class MemberStorageOperations:
         summary="Ask a member which Raft log entries it has applied",
         error_statuses=(400, 404, 503),
     )
-    async def member_extent(self, name: _MemberName) -> replies.LogExtentData:
-        return replies.LogExtentData.model_validate(await self._ask(name, _Question(kind="extent")))
+    async def member_extent(self, name: _MemberName) -> LogExtentData:
+        return LogExtentData.model_validate(await self._ask(name, _Question(kind="extent")))
 
     @Route(
         "GET",
@@ -67,9 +79,9 @@ class MemberStorageOperations:
     )
     async def member_hash(
         self, name: _MemberName, from_index: RaftIndexParameter, through_index: RaftIndexParameter
-    ) -> replies.HashData:
+    ) -> models.HashData:
         question = _Question(kind="hash", first=from_index, last=through_index)
-        return replies.HashData.model_validate(await self._ask(name, question))
+        return models.HashData.model_validate(await self._ask(name, question))
 
     @Route(
         "GET",
@@ -79,8 +91,8 @@ class MemberStorageOperations:
         error_statuses=_ERROR_STATUSES,
         extra_openapi_responses=_PURGED,
     )
-    async def member_state(self, name: _MemberName, index: RaftIndexParameter) -> replies.StateHashData:
-        return replies.StateHashData.model_validate(await self._ask(name, _Question(kind="state", last=index)))
+    async def member_state(self, name: _MemberName, index: RaftIndexParameter) -> models.StateHashData:
+        return models.StateHashData.model_validate(await self._ask(name, _Question(kind="state", last=index)))
 
     async def _ask(self, name: str, question: _Question) -> dict[str, Any]:
         member = self.node.cluster.named(name)
@@ -114,7 +126,7 @@ class MemberStorageOperations:
         if question.kind == "state":
             return await self.storage().state(question.last)
         status = await self.status()
-        return replies.LogExtentData(
+        return LogExtentData(
             first_index=status.first_index,
             applied_index=status.applied_index,
             version=status.version,

@@ -3,12 +3,13 @@
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
-from typing import Any, Final
+from typing import Annotated, Any, Final, Self
 
-from kingbus.admin.api import replies, schema
+from pydantic import Field, model_validator
+
 from kingbus.admin.api.member_requests import Forward
+from kingbus.admin.api.schema import OfChannel
 from kingbus.admin.channels.channel import Channel
-from kingbus.admin.common import views
 from kingbus.admin.common.operation import (
     WRITE_ROUTE_ERROR_STATUSES,
     ChannelName,
@@ -17,12 +18,44 @@ from kingbus.admin.common.operation import (
     LostReplyRetryRule,
     Route,
 )
+from kingbus.admin.files import models
 from kingbus.admin.files.binlog_files import BinlogFileRoutes, IncludeGtidsParameter
+from kingbus.admin.status.models import SeenReplicaData, describe_known_replica
+from kingbus.base.inputs.units import parse_time
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.retention.purger import BinlogPurger
 from kingbus.relay.retention.replica_tracker import ReplicaStillAttachedError, UnknownReplicaError
 
 PURGE_PATH: Final = "/binlog/purge"
+
+
+class ForgetReplica(OfChannel):
+    """A request to stop tracking a permanently disconnected replica, identified by its server UUID."""
+
+    uuid: Annotated[str, Field(min_length=1, max_length=255)]
+
+
+class PurgeBinlogs(OfChannel):
+    """A request to purge the binlog files before the file `to`, or the files last written before the time `before`."""
+
+    to: Annotated[str | None, Field(min_length=1, max_length=512)] = None
+    before: str | None = None
+
+    @model_validator(mode="after")
+    def _check(self) -> Self:
+        if (self.to is None) == (self.before is None):
+            raise ValueError("a purge needs either a binlog file name or a time: give either to or before")
+        if self.before is not None:
+            try:
+                parse_time(self.before)
+            except ValueError as error:
+                raise ValueError(f"before is {error}") from None
+        return self
+
+    @property
+    def before_seconds(self) -> float:
+        """The time `before` as Unix time."""
+        return parse_time(self.before or "")
 
 
 class PurgeOperations:
@@ -46,7 +79,7 @@ class PurgeOperations:
         role=AdminApiRole.READ,
         summary="List the replicas that a purge would leave without binlog files they need",
         description="A dry run: takes the same arguments as a purge, but removes no binlog files.",
-        reply_data_type=list[replies.SeenReplicaData],
+        reply_data_type=list[SeenReplicaData],
         error_statuses=(400, 404, 503),
     )
     async def cut_off(self, to: str | None = None, before: str | None = None, channel: ChannelName = "") -> object:
@@ -55,7 +88,7 @@ class PurgeOperations:
         return await self._forward("GET", PURGE_PATH, body)
 
     @ForwardedLeaderOperation("GET", PURGE_PATH)
-    async def find_cut_off(self, request: schema.PurgeBinlogs, channel: str) -> list[dict[str, Any]]:
+    async def find_cut_off(self, request: PurgeBinlogs, channel: str) -> list[dict[str, Any]]:
         """List the replicas that could no longer replicate after this purge, because they need a purged file that the
         archive cannot serve either.
         """
@@ -66,7 +99,7 @@ class PurgeOperations:
             files = found.relay.state.files[:-1]
             missing = [row.first_index for row in files if not found.archive.is_file_archived(row)]
             lost = [each for each in lost if any(at >= each.retention_need.index for at in missing)]
-        return [views.describe_known_replica(each, channel, time.time()).model_dump() for each in lost]
+        return [describe_known_replica(each, channel, time.time()).model_dump() for each in lost]
 
     @Route(
         "POST",
@@ -78,13 +111,13 @@ class PurgeOperations:
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
     )
     async def purge(
-        self, request: schema.PurgeBinlogs, *, gtids: IncludeGtidsParameter = True
-    ) -> AsyncIterator[Sequence[replies.FileData]]:
+        self, request: PurgeBinlogs, *, gtids: IncludeGtidsParameter = True
+    ) -> AsyncIterator[Sequence[models.FileData]]:
         await self._forward("POST", PURGE_PATH, request.model_dump(mode="json", exclude_unset=True))
         return self._files.files(request.channel, gtids=gtids)
 
     @ForwardedLeaderOperation("POST", PURGE_PATH)
-    async def purge_everywhere(self, request: schema.PurgeBinlogs, channel: str) -> str:
+    async def purge_everywhere(self, request: PurgeBinlogs, channel: str) -> str:
         """Purge binlog files on all nodes, up to the file or time in the request.
 
         The remaining files are not returned, because their list may be too long for a call between nodes. The node that
@@ -106,7 +139,7 @@ class PurgeOperations:
         "replica connects again, it is tracked again.",
         retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
-    async def forget_replica(self, request: schema.ForgetReplica, channel: str) -> str:
+    async def forget_replica(self, request: ForgetReplica, channel: str) -> str:
         found = self._channel(channel)
         # A connector that was refused before it got anything is known only for having been ahead.
         was_ahead = await found.source.ahead.forget_connector(request.uuid)

@@ -12,10 +12,12 @@ from hashlib import sha256
 from typing import Annotated, Final, Protocol
 
 import trio
+from pydantic import Field
 
-from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, GoneError, NotFoundError, UnavailableError
+from kingbus.admin.api.schema import Body, Data
 from kingbus.admin.common.operation import QueryParameter, Route
+from kingbus.admin.files import models
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.cluster.storage.errors import StorageError
 from kingbus.raft.errors import CompactedError
@@ -35,6 +37,20 @@ STATE_HASH_WAIT_SECONDS_MAX = 5.0
 _ENTRY_HASH_HEADER_STRUCT = struct.Struct("<QQBQ")
 _HTTP_410_RESPONSE_DOC: Final = {410: {"description": "purged, or passed already"}}
 RaftIndexParameter = Annotated[int, QueryParameter(ge=0, description="of the log")]
+
+
+class ReadEntries(Body):
+    from_index: int = Field(ge=1)
+    to_index: int = Field(ge=1)
+
+
+class EntryData(Data):
+    """An entry of the Raft log. `data` is encoded in base64."""
+
+    index: int
+    term: int
+    type: int
+    data: str
 
 
 class RaftEntryLog(Protocol):
@@ -71,7 +87,7 @@ class RaftLogInspectionOperations:
         error_statuses=(400, 404, 410),
         extra_openapi_responses=_HTTP_410_RESPONSE_DOC,
     )
-    async def hash(self, from_index: RaftIndexParameter, through_index: RaftIndexParameter) -> replies.HashData:
+    async def hash(self, from_index: RaftIndexParameter, through_index: RaftIndexParameter) -> models.HashData:
         """Hash the applied Raft log entries from `from_index` on, for comparison with other nodes.
         The hashed range may end before `through_index`.
 
@@ -82,7 +98,7 @@ class RaftLogInspectionOperations:
         async with self._one:
             return await self.runner(self._hash_entries, from_index, through_index)
 
-    def _hash_entries(self, first: int, through: int) -> replies.HashData:
+    def _hash_entries(self, first: int, through: int) -> models.HashData:
         total, index, whole, problem = 0, first, sha256(), None
         try:
             while index <= through and total < HASHED_PER_REQUEST_BYTES_MAX:
@@ -98,7 +114,7 @@ class RaftLogInspectionOperations:
         except CompactedError:
             raise GoneError(f"cannot compute the hash: Raft log entry {index} was purged meanwhile") from None
         self.log.verify_segment_headers_and_footers(first, index)
-        return replies.HashData(
+        return models.HashData(
             from_index=first, next_index=index, bytes=total, sha256=whole.hexdigest(), problem=problem
         )
 
@@ -110,7 +126,7 @@ class RaftLogInspectionOperations:
         error_statuses=(400, 404, 410, 503),
         extra_openapi_responses=_HTTP_410_RESPONSE_DOC,
     )
-    async def state(self, index: RaftIndexParameter) -> replies.StateHashData:
+    async def state(self, index: RaftIndexParameter) -> models.StateHashData:
         """Return a hash of this node's replicated state at exactly this Raft log index, for comparison with other
         nodes. Raises GoneError if the node has already applied later entries.
         """
@@ -123,7 +139,7 @@ class RaftLogInspectionOperations:
             raise GoneError(
                 f"cannot hash the state at Raft log index {index}, because this node has already applied later entries"
             )
-        return replies.StateHashData(index=index, state_hash=digest)
+        return models.StateHashData(index=index, state_hash=digest)
 
     @Route(
         "POST",
@@ -135,7 +151,7 @@ class RaftLogInspectionOperations:
         is_read_only_post=True,
         has_large_reply=True,
     )
-    async def entries(self, request: schema.ReadEntries) -> list[replies.EntryData]:
+    async def entries(self, request: ReadEntries) -> list[EntryData]:
         """Return Raft log entries for the repair of another node: as many of the requested entries as fit into one
         reply, but at least one.
         """
@@ -149,9 +165,9 @@ class RaftLogInspectionOperations:
             except CompactedError, NotThereError:
                 raise GoneError(f"Raft log entry {first} is no longer in this node's log") from None
 
-    def _read_raft_entries(self, first: int, stop: int) -> list[replies.EntryData]:
+    def _read_raft_entries(self, first: int, stop: int) -> list[EntryData]:
         return [
-            replies.EntryData(
+            EntryData(
                 index=entry.index,
                 term=entry.term,
                 type=int(entry.type),

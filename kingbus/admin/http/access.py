@@ -244,7 +244,7 @@ class AccessMiddleware:
             await self._authorize_and_serve_request(scope, receive, note_start)
         except AdminError as refusal:
             await _send_json_error(
-                note_start, refusal.status, body_of(refusal), is_script=_is_browser_script_request(scope)
+                note_start, refusal.http_status, body_of(refusal), is_script=_is_browser_script_request(scope)
             )
         except Exception:  # noqa: BLE001 - a request's error ends that request only
             _log.exception("request failed", method=scope["method"], path=scope["path"])

@@ -11,7 +11,7 @@ from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse, Response
 
 from kingbus.admin.api.member_requests import Forward
-from kingbus.admin.api.replies import Reply
+from kingbus.admin.api.schema import Reply
 from kingbus.admin.common.operation import (
     HttpRequestContext,
     LeaderRoute,

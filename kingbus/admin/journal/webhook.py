@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from kingbus.admin.api import replies
-from kingbus.admin.journal.reader import select_journal_entries
+from kingbus.admin.journal.reader import JournalData, select_journal_entries
 from kingbus.base.backoff import ExponentialBackoff
 from kingbus.base.inputs.addresses import INVALID_HOST_MESSAGE
 from kingbus.base.inputs.reasons import describe_connection_failure
@@ -110,7 +109,7 @@ class ClusterEventWebhook:
             with trio.move_on_after(backoff.next_delay() if waiting else JOURNAL_POLL_SECONDS):
                 await self._leadership.wait_lost(term)
 
-    async def _post_events(self, client: httpx.AsyncClient, events: list[replies.JournalData]) -> bool:
+    async def _post_events(self, client: httpx.AsyncClient, events: list[JournalData]) -> bool:
         import httpx
 
         body = {"cluster_id": self._cluster_id, "events": [each.model_dump() for each in events]}

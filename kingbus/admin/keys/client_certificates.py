@@ -11,8 +11,9 @@ from typing import Any, Final
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
-from kingbus.admin.api import replies, schema
+from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError
+from kingbus.admin.keys import models
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.base.pb.command_pb2 import ClusterKey, IssuedCertificates
 from kingbus.base.security.authority import AuthorityLineage, ClientPublicKey, ClusterCertificateAuthority
@@ -39,7 +40,7 @@ async def wait_for_current_and_former_cas(keys: ClusterKeyDistributor) -> Author
 
 
 def issue_client_certificate(
-    authority: ClusterCertificateAuthority, revoked: RevokedClientCertificates, request: schema.IssueCertificate
+    authority: ClusterCertificateAuthority, revoked: RevokedClientCertificates, request: models.IssueCertificate
 ) -> dict[str, Any]:
     """Sign a TLS client certificate for the public key in the request. Earlier revocations of the same name do not
     affect the new certificate. Raises BadRequestError for an unusable public key.
@@ -50,7 +51,7 @@ def issue_client_certificate(
     issued = max(now, datetime.fromtimestamp(revoked.earliest_valid_issue_time(request.name), UTC))
     prefix = revoked.get_valid_serial_prefix(request.name)
     certificate = authority.issue_client_certificate(request.name, key, now=issued, until=until, serial_prefix=prefix)
-    return replies.IssuedCertificateData(
+    return models.IssuedCertificateData(
         name=request.name, certificate=certificate, expires=schema.time_text(until.timestamp()) or ""
     ).model_dump()
 
@@ -111,7 +112,7 @@ def clients_expiring_at_next_rotation(announced: ClusterKey) -> list[str]:
     return sorted(each.name for each in issued if each.changes == changes)
 
 
-def list_client_certificates(announced: ClusterKey | None) -> list[replies.ClientCertificateData]:
+def list_client_certificates(announced: ClusterKey | None) -> list[models.ClientCertificateData]:
     """List the names that have valid or revoked client certificates."""
     if announced is None:
         return []
@@ -120,7 +121,7 @@ def list_client_certificates(announced: ClusterKey | None) -> list[replies.Clien
     revoked = {each.name: each.time for each in announced.revoked}
     outdated = clients_expiring_at_next_rotation(announced)
     return [
-        replies.ClientCertificateData(
+        models.ClientCertificateData(
             name=name,
             expires=schema.time_text(expires.get(name)),
             outdated=name in outdated,

@@ -17,11 +17,11 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError, UnavailableError
 from kingbus.admin.common.catch_up import NodeLaggingError, catch_up
 from kingbus.admin.common.operation import LeaderRoute, Route
 from kingbus.admin.common.proposals import propose
+from kingbus.admin.keys import models
 from kingbus.admin.keys.client_certificates import (
     CA_ROTATIONS_UNTIL_CERT_INVALID,
     clients_expiring_at_next_rotation,
@@ -93,7 +93,7 @@ class KeyRotationOperations:
         summary="The cluster's certificate authority",
         reveals_no_channel_data=True,
     )
-    def authority(self) -> replies.AuthorityData:
+    def authority(self) -> models.AuthorityData:
         """Return the cluster's current and former CA certificates, with which clients verify the nodes. Raises
         UnavailableError if this node lacks the cluster key from which the CA is derived.
         """
@@ -104,7 +104,7 @@ class KeyRotationOperations:
                 hint="a new cluster creates its key as soon as a majority of its nodes are running",
             )
         drawn = self._relays.state.drawn_identity
-        return replies.AuthorityData(
+        return models.AuthorityData(
             identity=hashlib.sha256(b"identity %d" % drawn).hexdigest()[:32] if drawn else None,
             fingerprint=lineage.trusted_authorities.authority.fingerprint,
             certificate=lineage.trusted_authorities.accepted_authorities_pem(),
@@ -117,7 +117,7 @@ class KeyRotationOperations:
         role=AdminApiRole.READ,
         summary="List the clients that have valid or revoked TLS certificates",
     )
-    def certificates(self) -> list[replies.ClientCertificateData]:
+    def certificates(self) -> list[models.ClientCertificateData]:
         return list_client_certificates(self._relays.state.cluster_key)
 
     @Route(
@@ -126,19 +126,19 @@ class KeyRotationOperations:
         role=AdminApiRole.READ,
         summary="Show the cluster key's id, and the nodes that a key rotation is waiting for",
     )
-    def key_status(self) -> replies.ClusterKeyData:
+    def key_status(self) -> models.ClusterKeyData:
         key = self._relays.state.cluster_key or ClusterKey()
-        return replies.ClusterKeyData(
+        return models.ClusterKeyData(
             key_id=key.key_id or None,
             former_key_id=key.former_id or None,
             waits_for=self._members_not_using_key(key.key_id) if key.former_id else [],
         )
 
     @Route("GET", "/cluster/key/node", role=AdminApiRole.READ, summary="Show how far this node is with a key rotation")
-    async def node_key_status(self) -> replies.NodeKeyData:
+    async def node_key_status(self) -> models.NodeKeyData:
         lineage = self.keys.client_ca_history
         former = lineage.former[:1] if lineage and lineage.trusted_authorities.generation == 1 else ()
-        return replies.NodeKeyData(
+        return models.NodeKeyData(
             file_key_id=await self.keys.read_file_key_id(),
             authority_key_id=lineage.trusted_authorities.secret.key_id if lineage else None,
             accepts_former_certificates=any(not each.refuses_client_certificates for each in former),
@@ -160,7 +160,7 @@ class KeyRotationOperations:
             await catch_up(self._node)
         return self._relays.state.cluster_key
 
-    async def _add_current_key_id(self, request: schema.RotateKey) -> schema.RotateKey:
+    async def _add_current_key_id(self, request: models.RotateKey) -> models.RotateKey:
         """Add the id of the cluster's current encryption key to a request to rotate it. If the request is then resent,
         the leader sees that this key is gone and does not rotate again.
         """
@@ -177,11 +177,11 @@ class KeyRotationOperations:
         description="The secrets in the Raft log are re-encrypted with the new key. Nodes "
         "that are down receive the key when they return.",
         body_is_optional=True,
-        reply_data_type=replies.RotatedKeyData,
+        reply_data_type=models.RotatedKeyData,
         error_statuses=(409, 503),
         prepare_request_method=_add_current_key_id,
     )
-    async def rotate_key(self, request: schema.RotateKey) -> dict[str, Any]:
+    async def rotate_key(self, request: models.RotateKey) -> dict[str, Any]:
         """Start rotating the cluster's encryption key, to the first key in `cluster-key-file` or else to a newly
         generated key.
 
@@ -219,13 +219,13 @@ class KeyRotationOperations:
             return self._rotated_key_reply(change)
 
     def _rotated_key_reply(self, announced: ClusterKey) -> dict[str, Any]:
-        return replies.RotatedKeyData(
+        return models.RotatedKeyData(
             key_id=announced.key_id,
             waits_for=self._members_not_using_key(announced.key_id),
             clients=clients_expiring_at_next_rotation(announced),
         ).model_dump()
 
-    async def _add_current_ca_generation(self, request: schema.RotateAuthority) -> schema.RotateAuthority:
+    async def _add_current_ca_generation(self, request: models.RotateAuthority) -> models.RotateAuthority:
         """Add the certificate authority's current generation number to a request to rotate it. If the request is then
         repeated, the leader sees that this generation is gone and does not rotate a second time.
         """
@@ -242,11 +242,11 @@ class KeyRotationOperations:
         description="Rotates the cluster's certificate authority. Afterwards, nodes refuse "
         "each other's earlier certificates.",
         body_is_optional=True,
-        reply_data_type=replies.RotatedAuthorityData,
+        reply_data_type=models.RotatedAuthorityData,
         error_statuses=(409, 503),
         prepare_request_method=_add_current_ca_generation,
     )
-    async def rotate_authority(self, request: schema.RotateAuthority) -> dict[str, Any]:
+    async def rotate_authority(self, request: models.RotateAuthority) -> dict[str, Any]:
         """Replace the certificate authority that signs the nodes' TLS certificates with its next generation.
 
         Does nothing if the generation that the request names has already been replaced, so the request can safely be
@@ -284,9 +284,9 @@ class KeyRotationOperations:
         description="The client keeps its private key and sends only the public key. The certificate satisfies an "
         "account's REQUIRE X509. At the admin API, it also replaces the password of the account with the same name, "
         "unless that account has such a requirement.",
-        reply_data_type=replies.IssuedCertificateData,
+        reply_data_type=models.IssuedCertificateData,
     )
-    async def issue(self, request: schema.IssueCertificate) -> dict[str, Any]:
+    async def issue(self, request: models.IssueCertificate) -> dict[str, Any]:
         """Sign a TLS client certificate with the cluster's CA, and record the client's name. Raises BadRequestError for
         an unusable public key, and ConflictError if too many names have certificates.
         """
@@ -311,9 +311,9 @@ class KeyRotationOperations:
         summary="Revoke the certificates of a client",
         description="Revokes all certificates that the cluster has issued to this client "
         "name so far, and closes the connections that use them.",
-        reply_data_type=list[replies.ClientCertificateData],
+        reply_data_type=list[models.ClientCertificateData],
     )
-    async def revoke(self, request: schema.RevokeCertificate) -> list[dict[str, Any]]:
+    async def revoke(self, request: models.RevokeCertificate) -> list[dict[str, Any]]:
         """Revoke all TLS client certificates that were issued to `request.name` so far.
 
         Raises NotFoundError if no certificate is known for that name, unless `force` is set. That option exists because
@@ -347,7 +347,7 @@ class KeyRotationOperations:
         """Revoke the certificates of those names that have any."""
         announced = self._relays.state.cluster_key
         for name in [each.name for each in announced.issued if each.name in names] if announced else ():
-            await self.revoke(schema.RevokeCertificate(name=name, force=True))
+            await self.revoke(models.RevokeCertificate(name=name, force=True))
 
     async def step(self) -> None:
         """On the Raft leader, continue a rotation of the cluster's encryption key: re-encrypt the stored secrets, and
@@ -478,12 +478,12 @@ def _record_former_authority(
 
 
 def _rotated_authority_reply(announced: ClusterKey) -> dict[str, Any]:
-    return replies.RotatedAuthorityData(
+    return models.RotatedAuthorityData(
         generation=max(announced.generation, 1), clients=clients_expiring_at_next_rotation(announced)
     ).model_dump()
 
 
-def _require_client_certs_stay_valid(announced: ClusterKey, request: schema.RotateKey | schema.RotateAuthority) -> None:
+def _require_client_certs_stay_valid(announced: ClusterKey, request: models.RotateKey | models.RotateAuthority) -> None:
     """Raise ConflictError if rotating the cluster key or the certificate authority would invalidate TLS client
     certificates that are still valid, unless the request has `force`.
     """

@@ -9,10 +9,10 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.admin.api import replies, schema
+from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
 from kingbus.admin.api.member_requests import Forward, unpacked
-from kingbus.admin.common import views
+from kingbus.admin.api.schema import member_id_text
 from kingbus.admin.common.audit import AuditLogWriter, redact_request_body
 from kingbus.admin.common.operation import (
     WRITE_ROUTE_ERROR_STATUSES,
@@ -25,20 +25,25 @@ from kingbus.admin.common.operation import (
 )
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
+from kingbus.admin.members import models
+from kingbus.admin.members.models import ClusterMemberData, MemberData
 from kingbus.admin.members.renewal import MemberReplacement, revoke_join_tokens_used_by_name
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
+from kingbus.base.membership.cluster import Cluster
 from kingbus.base.membership.errors import NotALearnerError, NotAVoterError
 from kingbus.base.membership.member import Member, normalize_url
 from kingbus.base.pb.command_pb2 import Command, MemberAttributes
 from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT, Problem, get_problem_kind
 from kingbus.base.security.secrets import WrongKeyError
 from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.cluster.node.status import NodeStatus
 from kingbus.failover.node.guards import GuardOperations
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.state.authentication import carry_over_login_requirement
+from kingbus.relay.state.relay_state import RelayState
 
 SET_MEMBER_ATTRIBUTES_PATH: Final = "/internal/attributes"
 _MEMBER_ROUTE_ERROR_STATUSES: Final = (*WRITE_ROUTE_ERROR_STATUSES, 410)
@@ -50,7 +55,7 @@ def member_list_from_state(applied: AppliedRaftState, _body: object) -> list[dic
     """Build the list of cluster members from this node's own state. It serves as the reply to a membership change that
     succeeded although the leader's reply was lost.
     """
-    found = views.describe_members(applied.cluster, applied.cluster_wide_state)
+    found = describe_members(applied.cluster, applied.cluster_wide_state)
     return [member.model_dump(by_alias=True) for member in found]
 
 
@@ -95,8 +100,8 @@ class MemberOperations:
         reveals_no_channel_data=True,
         reveals_no_table_data=True,
     )
-    def cluster(self) -> list[replies.ClusterMemberData]:
-        return views.describe_members_with_status(self.node.cluster, self.relays.state, self.node.status())
+    def cluster(self) -> list[models.ClusterMemberData]:
+        return describe_members_with_status(self.node.cluster, self.relays.state, self.node.status())
 
     @Route(
         "GET",
@@ -106,8 +111,8 @@ class MemberOperations:
         reveals_no_channel_data=True,
         reveals_no_table_data=True,
     )
-    def list_members(self) -> list[replies.MemberData]:
-        return views.describe_members(self.node.cluster, self.relays.state)
+    def list_members(self) -> list[models.MemberData]:
+        return describe_members(self.node.cluster, self.relays.state)
 
     def _member_list_as_json(self) -> list[dict[str, Any]]:
         return [member.model_dump(by_alias=True) for member in self.list_members()]
@@ -125,7 +130,7 @@ class MemberOperations:
                     f"the node {self.name} must keep leading the cluster, because {each.text}", hint=each.advice
                 )
 
-    def _resolve_wildcard_peer_url(self, request: schema.AddMember, call: HttpRequestContext) -> schema.AddMember:
+    def _resolve_wildcard_peer_url(self, request: models.AddMember, call: HttpRequestContext) -> models.AddMember:
         try:
             return request.seen_from(call.host)
         except ValueError as error:
@@ -136,7 +141,7 @@ class MemberOperations:
         "/members",
         role=AdminApiRole.ADMIN,
         summary="Add a member",
-        reply_data_type=list[replies.MemberData],
+        reply_data_type=list[models.MemberData],
         needs_peer_port=True,
         dials=("peer_url",),
         prepare_request_method=_resolve_wildcard_peer_url,
@@ -144,7 +149,7 @@ class MemberOperations:
             already_done_http_status=409, is_done=was_member_added, build_success_reply=member_list_from_state
         ),
     )
-    async def add(self, request: schema.AddMember) -> list[dict[str, Any]]:
+    async def add(self, request: models.AddMember) -> list[dict[str, Any]]:
         """Add a node to the Raft cluster and return the list of members. A joining node can safely repeat
         its request.
         """
@@ -152,7 +157,7 @@ class MemberOperations:
         await revoke_join_tokens_used_by_name(self.node, self.relays, request.name)
         return await self.add_validated_member(request, is_added=is_added)
 
-    async def validate_joining_member(self, request: schema.AddMember) -> bool:
+    async def validate_joining_member(self, request: models.AddMember) -> bool:
         """Check that a joining node has the right cluster key and is reachable at its peer URL, and raise an error if
         not. Return whether an earlier attempt has already added the node.
         """
@@ -166,7 +171,7 @@ class MemberOperations:
         _require_same_role_on_join_retry(request, known)
         return True
 
-    async def add_validated_member(self, request: schema.AddMember, *, is_added: bool) -> list[dict[str, Any]]:
+    async def add_validated_member(self, request: models.AddMember, *, is_added: bool) -> list[dict[str, Any]]:
         """Add a member to the cluster after `validate_joining_member` has accepted it, and return the member list."""
         if is_added:
             return self._member_list_as_json()
@@ -181,7 +186,7 @@ class MemberOperations:
         _log.info("member added", name=member.name, id=f"{member.id:x}", learner=member.learner)
         return self._member_list_as_json()
 
-    async def _require_joiner_has_cluster_key(self, request: schema.AddMember) -> None:
+    async def _require_joiner_has_cluster_key(self, request: models.AddMember) -> None:
         """Raise ConflictError if the joining node is configured with a different encryption key than the cluster's.
         Such a node could not decrypt the stored passwords and would shut down.
         """
@@ -200,12 +205,12 @@ class MemberOperations:
         "/members",
         role=AdminApiRole.ADMIN,
         summary="Move a member to another peer URL",
-        reply_data_type=list[replies.MemberData],
+        reply_data_type=list[models.MemberData],
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
         needs_peer_port=True,
         dials=("new_peer_url",),
     )
-    async def update(self, request: schema.UpdateMember) -> list[dict[str, Any]]:
+    async def update(self, request: models.UpdateMember) -> list[dict[str, Any]]:
         member = self._find_member(request.name)
         if member.peer_urls == (normalize_url(request.new_peer_url),):
             # The member already has the requested peer URL, perhaps from an earlier attempt, so there is nothing to
@@ -230,12 +235,12 @@ class MemberOperations:
                 await guards.departures.keep_address(member)
 
     async def _audit_own_removal(
-        self, request: schema.RemoveMember | schema.ReplaceMember, call: HttpRequestContext
-    ) -> schema.RemoveMember | schema.ReplaceMember:
+        self, request: models.RemoveMember | models.ReplaceMember, call: HttpRequestContext
+    ) -> models.RemoveMember | models.ReplaceMember:
         """If the request removes this very node from the cluster, write its audit log entry now, because a removed node
         can no longer write to the audit log.
         """
-        member_id = request.id if isinstance(request, schema.RemoveMember) else None
+        member_id = request.id if isinstance(request, models.RemoveMember) else None
         own_id = schema.member_id_text(self.node.status().member_id)
         if (member_id == own_id) if member_id else (request.name == self.name):
             await self.audit.record_request(
@@ -252,12 +257,12 @@ class MemberOperations:
         "/members",
         role=AdminApiRole.ADMIN,
         summary="Remove a member",
-        reply_data_type=list[replies.MemberData],
+        reply_data_type=list[models.MemberData],
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
         prepare_request_method=_audit_own_removal,
         retry_rule=LostReplyRetryRule(already_done_http_status=410, build_success_reply=member_list_from_state),
     )
-    async def remove(self, request: schema.RemoveMember) -> list[dict[str, Any]]:
+    async def remove(self, request: models.RemoveMember) -> list[dict[str, Any]]:
         if request.id is not None:
             what = f"member {request.name!r} with id {request.id}"
             member = self.node.cluster.require(int(request.id, 16), what=what)
@@ -279,10 +284,10 @@ class MemberOperations:
         "/members/promote",
         role=AdminApiRole.ADMIN,
         summary="Make a learner a voter",
-        reply_data_type=list[replies.MemberData],
+        reply_data_type=list[models.MemberData],
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
     )
-    async def promote(self, request: schema.NameMember) -> list[dict[str, Any]]:
+    async def promote(self, request: models.NameMember) -> list[dict[str, Any]]:
         member = self._find_member(request.name)
         if member.learner:
             # Ignore the error if the learner has become a voter by itself while this request waited.
@@ -296,10 +301,10 @@ class MemberOperations:
         "/members/demote",
         role=AdminApiRole.ADMIN,
         summary="Make a voter a learner",
-        reply_data_type=list[replies.MemberData],
+        reply_data_type=list[models.MemberData],
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
     )
-    async def demote(self, request: schema.NameMember) -> list[dict[str, Any]]:
+    async def demote(self, request: models.NameMember) -> list[dict[str, Any]]:
         member = self._find_member(request.name)
         if member.learner:
             return self._member_list_as_json()
@@ -311,8 +316,8 @@ class MemberOperations:
         return self._member_list_as_json()
 
     async def _prepare_replace_request(
-        self, request: schema.ReplaceMember, call: HttpRequestContext
-    ) -> schema.ReplaceMember:
+        self, request: models.ReplaceMember, call: HttpRequestContext
+    ) -> models.ReplaceMember:
         if request.new_name is None:
             return self.renewal.add_member_details_to_request(request)
         await self._audit_own_removal(request, call)
@@ -323,7 +328,7 @@ class MemberOperations:
         "/members/replace",
         role=AdminApiRole.ADMIN,
         summary="Replace a cluster member with an empty node of the same name, or with another node",
-        reply_data_type=list[replies.MemberData],
+        reply_data_type=list[models.MemberData],
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
         needs_peer_port=True,
         dials=("peer_url",),
@@ -332,7 +337,7 @@ class MemberOperations:
             already_done_http_status=410, is_done=_was_member_replaced, build_success_reply=member_list_from_state
         ),
     )
-    async def replace(self, request: schema.ReplaceMember) -> list[dict[str, Any]]:
+    async def replace(self, request: models.ReplaceMember) -> list[dict[str, Any]]:
         if request.new_name is None:
             await self.renewal.replace_with_empty_node(request)
             return self._member_list_as_json()
@@ -355,10 +360,10 @@ class MemberOperations:
         role=AdminApiRole.OPERATE,
         summary="Transfer leadership",
         body_is_optional=True,
-        reply_data_type=replies.LeaderData,
+        reply_data_type=models.LeaderData,
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
     )
-    async def transfer(self, request: schema.TransferLeader) -> dict[str, Any]:
+    async def transfer(self, request: models.TransferLeader) -> dict[str, Any]:
         """Transfer the Raft leadership to another member, and return the new leader's id and name."""
         target = self._find_member(request.name) if request.name else None
         if target is not None and target.learner:
@@ -367,7 +372,7 @@ class MemberOperations:
             self._check_new_leader_can_replicate()
         leader_id = await self.node.handover.transfer(target.id if target else None)
         leader = self.node.cluster.require(leader_id)
-        data = replies.LeaderData(id=schema.member_id_text(leader.id), name=leader.name)
+        data = models.LeaderData(id=schema.member_id_text(leader.id), name=leader.name)
         return data.model_dump(by_alias=True)
 
     async def publish_own_attributes(self, attributes: MemberAttributes) -> None:
@@ -388,7 +393,7 @@ class MemberOperations:
         return ""
 
 
-def _require_same_role_on_join_retry(request: schema.AddMember, known: Member) -> None:
+def _require_same_role_on_join_retry(request: models.AddMember, known: Member) -> None:
     """When a node repeats its join request, raise ConflictError if it now asks to be a Raft learner but was added as a
     voter, or the reverse.
     """
@@ -400,3 +405,40 @@ def _require_same_role_on_join_retry(request: schema.AddMember, known: Member) -
             f"member {known.name} is already a learner (without a vote), and was not added to become a voter",
             hint="join with --learner; the node can be promoted to a voter afterwards",
         )
+
+
+def describe_members(cluster: Cluster, state: RelayState) -> list[MemberData]:
+    """Build the admin API's list of cluster nodes, sorted by name."""
+    return [
+        MemberData(
+            id=member_id_text(member.id),
+            name=member.name,
+            peer_urls=list(member.peer_urls),
+            admin_urls=_member_admin_urls(member, state),
+            is_learner=member.learner,
+            version=_member_version(member, state),
+        )
+        for member in sorted(cluster, key=lambda member: member.name)
+    ]
+
+
+def describe_members_with_status(cluster: Cluster, state: RelayState, status: NodeStatus) -> list[ClusterMemberData]:
+    """Build the admin API's list of cluster nodes, including whether each is up and whether it is the Raft leader."""
+    leader = member_id_text(status.leader_id)
+    up = {member_id_text(member_id) for member_id in status.up}
+    return [
+        ClusterMemberData(**dict(member), is_leader=member.id == leader, is_up=member.id in up)
+        for member in describe_members(cluster, state)
+    ]
+
+
+def _member_admin_urls(member: Member, state: RelayState) -> list[str]:
+    """Return the admin URLs that the member has announced, or else the URLs with which it was added."""
+    attributes = state.members.get(member.id)
+    urls = list(attributes.admin_urls) if attributes is not None else []
+    return urls or list(member.admin_urls)
+
+
+def _member_version(member: Member, state: RelayState) -> str | None:
+    attributes = state.members.get(member.id)
+    return attributes.version or None if attributes is not None else None

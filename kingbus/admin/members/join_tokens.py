@@ -11,10 +11,12 @@ import json
 import secrets
 import ssl
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Annotated, Any, Final
 from urllib.parse import urlsplit
 
-from kingbus.admin.api import replies, schema
+from pydantic import Field, StrictBool, StrictInt
+
+from kingbus.admin.api import schema
 from kingbus.admin.api.errors import (
     BadRequestError,
     ConflictError,
@@ -25,9 +27,9 @@ from kingbus.admin.api.errors import (
     status_of,
 )
 from kingbus.admin.api.member_requests import Forward
+from kingbus.admin.api.schema import DURATION_VALIDATOR, Body, Data, time_text
 from kingbus.admin.api.token_text import TokenText, hash_of, id_of, new_secret
 from kingbus.admin.api.validation import validated
-from kingbus.admin.common import views
 from kingbus.admin.common.audit import AuditLogWriter
 from kingbus.admin.common.operation import (
     WRITE_ROUTE_ERROR_STATUSES,
@@ -40,7 +42,9 @@ from kingbus.admin.common.operation import (
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.client_certificates import wait_for_current_and_former_cas
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
+from kingbus.admin.members import models
 from kingbus.admin.members.changes import MemberOperations, member_list_from_state, was_member_added
+from kingbus.admin.members.models import AddMember
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
 from kingbus.base.membership.cluster import ChangeKind, MemberChange
@@ -63,6 +67,81 @@ _JOIN_TOKENS_PATH: Final = "/tokens"
 _CREATE_TOKEN_HINT: Final = "create another one: kingbus token create"
 
 _log = get_logger("admin")
+TOKEN_SECONDS = 3600
+TOKEN_SECONDS_MAX = 365 * 86400
+
+
+class CreateToken(Body):
+    """A request for a one-time token with which a new node can join the cluster within `ttl` seconds.
+
+    A client that has generated the token's secret itself sends the secret's SHA-256 hash. Otherwise the node generates
+    the secret, and the reply contains the whole token.
+    """
+
+    learner: StrictBool = False
+    ttl: Annotated[StrictInt, Field(ge=1, le=TOKEN_SECONDS_MAX), DURATION_VALIDATOR] = TOKEN_SECONDS
+    secret_hash: Annotated[str, Field(pattern=r"^([0-9a-f]{64})?$")] = ""
+
+
+class NameToken(Body):
+    """A request that identifies a join token by its id."""
+
+    id: Annotated[str, Field(min_length=1, max_length=64)]
+
+
+class AskToJoin(Body):
+    """A joining node's request to a member, sent over TLS: the join token's secret and the new member's details."""
+
+    secret: Annotated[str, Field(min_length=1, max_length=256)]
+    member: AddMember
+
+
+class AdmitMember(Body):
+    """An internal request that asks the leader to add a node which presented a join token. It carries the SHA-256 hash
+    of the token's secret, not the secret itself.
+    """
+
+    secret_hash: Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]
+    member: AddMember
+
+
+class TokenData(Data):
+    """A one-time token with which a new node can join the cluster. `state` is `open` (still usable), `used` or
+    `expired`.
+    """
+
+    id: str
+    state: str
+    learner: bool
+    created: str | None
+    expires: str | None
+    used_by: str | None
+
+
+class NewTokenData(TokenData):
+    """A newly created token with which one node can join the cluster. `fingerprint` identifies the cluster's
+    certificate authority.
+
+    `token` is the full token text, or null if the client generated the token's secret itself.
+    """
+
+    fingerprint: str
+    token: str | None
+
+
+class IntroductionData(Data):
+    """The information that a new node needs to join the cluster: the members' peer URLs, and the CA certificate
+    (`authority`) with which to verify them.
+
+    `address` is the IP address that the request came from. `former` holds pairs of PEM certificates which prove that
+    the current CA succeeds the CA named in an older join token.
+    """
+
+    cluster_id: str
+    authority: str
+    former: list[list[str]]
+    peer_urls: list[str]
+    address: str | None
 
 
 @dataclass(eq=False, kw_only=True)
@@ -83,12 +162,12 @@ class JoinTokenOperations:
     encrypts: bool
 
     @Route("GET", _JOIN_TOKENS_PATH, role=AdminApiRole.READ, summary="The join tokens, without their secrets")
-    def list_tokens(self) -> list[replies.TokenData]:
+    def list_tokens(self) -> list[TokenData]:
         """List the join tokens, newest first."""
         tokens = self.relays.state.join_tokens.values()
         newest = sorted(tokens, key=lambda each: (-each.created, each.id))
         now = read_voters_time(self.node)
-        return [views.describe_join_token(each, now) for each in newest]
+        return [describe_join_token(each, now) for each in newest]
 
     @Route(
         "POST",
@@ -98,7 +177,7 @@ class JoinTokenOperations:
         body_is_optional=True,
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
     )
-    async def create(self, request: schema.CreateToken) -> replies.NewTokenData:
+    async def create(self, request: CreateToken) -> NewTokenData:
         """Create a one-time token with which a node can join the cluster. Generate the token's secret unless the client
         sent its own secret's hash. Only the hash is sent to the Raft leader.
         """
@@ -109,10 +188,10 @@ class JoinTokenOperations:
         token = None
         if secret is not None:
             token = TokenText(fingerprint=stored["fingerprint"], secret=secret).reveal()
-        return replies.NewTokenData(**stored, token=token)
+        return NewTokenData(**stored, token=token)
 
     @ForwardedLeaderOperation("POST", _JOIN_TOKENS_PATH, needs_peer_port=True)
-    async def store(self, request: schema.CreateToken) -> dict[str, Any]:
+    async def store(self, request: CreateToken) -> dict[str, Any]:
         """On the leader, write a new join token's hash and expiry time to the Raft log, and return the token's
         description. Repeating the call with the same secret is safe.
         """
@@ -134,7 +213,7 @@ class JoinTokenOperations:
             raise ConflictError(reason, hint="revoke join tokens that are no longer needed: kingbus token revoke ID")
         await self._propose_join_token(token)
         _log.info("join token created", id=token.id, learner=token.learner)
-        return {**views.describe_join_token(token, now).model_dump(), "fingerprint": authority.fingerprint}
+        return {**describe_join_token(token, now).model_dump(), "fingerprint": authority.fingerprint}
 
     @LeaderRoute(
         "DELETE",
@@ -147,7 +226,7 @@ class JoinTokenOperations:
             is_done=lambda applied, body: body["id"] not in applied.cluster_wide_state.join_tokens,
         ),
     )
-    async def revoke(self, request: schema.NameToken) -> str:
+    async def revoke(self, request: NameToken) -> str:
         """Revoke a join token, so that no node can join the cluster with it. Raises NotFoundError for an unknown id."""
         if request.id not in self.relays.state.join_tokens:
             raise NotFoundError(f"no such join token: {request.id}", hint="kingbus token list")
@@ -165,12 +244,12 @@ class JoinTokenOperations:
         summary="Give a joining node the cluster's CA certificate and peer URLs",
         description="Needs no credentials: the reply has no secret, and the node verifies it by "
         "the fingerprint in its token.",
-        reply_data_type=replies.IntroductionData,
+        reply_data_type=IntroductionData,
         is_read_only_post=True,
         reveals_no_channel_data=True,
         build_reply_method=_add_client_ip_to_reply,
     )
-    async def introduce(self, request: schema.NameToken) -> dict[str, Any]:
+    async def introduce(self, request: NameToken) -> dict[str, Any]:
         """Return the cluster's CA certificate and peer URLs to a node that wants to join, so that it can verify the
         cluster before it sends its join token's secret.
         """
@@ -198,7 +277,7 @@ class JoinTokenOperations:
             build_success_reply=member_list_from_state,
         ),
     )
-    async def admit(self, request: schema.AdmitMember) -> list[dict[str, Any]]:
+    async def admit(self, request: AdmitMember) -> list[dict[str, Any]]:
         """On the leader, add a node that presents a valid join token to the cluster, and return the list of members.
 
         The same node may repeat the request. The token is marked as used before the node is added, so that one token
@@ -222,7 +301,7 @@ class JoinTokenOperations:
             _log.info("join token used", id=token.id, member=member.name)
         return await self.members.add_validated_member(member, is_added=is_added)
 
-    def check_name_and_url_unused(self, request: schema.AddMember) -> None:
+    def check_name_and_url_unused(self, request: models.AddMember) -> None:
         """Raise MembershipError if another cluster member already has the joining node's name or peer URL. This is
         checked early, so that a doomed attempt does not use up the one-time join token.
         """
@@ -241,7 +320,7 @@ class JoinTokenOperations:
             )
         return token
 
-    def _require_usable_token(self, request: schema.AdmitMember) -> JoinToken:
+    def _require_usable_token(self, request: AdmitMember) -> JoinToken:
         """Return the stored join token whose secret the joining node presented. Raises NotFoundError for an unknown
         token or a wrong secret, and GoneError if the token has expired or was used by another node.
         """
@@ -255,7 +334,7 @@ class JoinTokenOperations:
             raise GoneError(f"join token {token.id} expired at {at}", hint=_CREATE_TOKEN_HINT)
         return token
 
-    def _is_retry_by_same_node(self, token: JoinToken, member: schema.AddMember) -> bool:
+    def _is_retry_by_same_node(self, token: JoinToken, member: models.AddMember) -> bool:
         """Return whether the request comes from the node that already used this one-time join token, and is a retry
         before that node has ever run as a cluster member.
         """
@@ -294,7 +373,7 @@ class JoinCallHandler:
 
     async def _admit_joining_node(self, body: bytes) -> dict[str, Any]:
         try:
-            request = validated(schema.AskToJoin, json.loads(body))
+            request = validated(AskToJoin, json.loads(body))
         except ValueError, RecursionError:
             raise BadRequestError("the body is not JSON") from None
         try:
@@ -311,14 +390,14 @@ class JoinCallHandler:
         except KingbusError as error:
             # Write a refused join attempt to the replicated audit log only if its token exists. Anybody can send
             # invented tokens, and could otherwise flood that log.
-            is_known = status_of(error) not in {NotFoundError.status, UnavailableError.status}
+            is_known = status_of(error) not in {NotFoundError.http_status, UnavailableError.http_status}
             await self._audit_join_attempt(who, member, refusal=str(error), replicate=is_known)
             raise
         await self._audit_join_attempt(who, member)
         return {"members": members, "cluster_key": (await self._keys.export_keys_for_peer()).hex()}
 
     async def _audit_join_attempt(
-        self, who: str, member: schema.AddMember, *, refusal: str = "", replicate: bool = True
+        self, who: str, member: models.AddMember, *, refusal: str = "", replicate: bool = True
     ) -> None:
         if self._audit is not None:
             await self._audit.record_request(
@@ -329,3 +408,18 @@ class JoinCallHandler:
                 refusal=refusal,
                 replicate=replicate,
             )
+
+
+def describe_join_token(token: JoinToken, now: float) -> TokenData:
+    """Build the admin API's description of a cluster join token, whose state is `open`, `used` or `expired` at the Unix
+    time `now`.
+    """
+    state = "used" if token.used_by else "expired" if token.expires <= now else "open"
+    return TokenData(
+        id=token.id,
+        state=state,
+        learner=token.learner,
+        created=time_text(token.created),
+        expires=time_text(token.expires),
+        used_by=token.used_by or None,
+    )

@@ -12,7 +12,6 @@ from typing import Final
 
 from google.protobuf.message import DecodeError
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import status_of
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.api.token_text import hash_of, new_secret
@@ -20,8 +19,9 @@ from kingbus.admin.api.validation import validated
 from kingbus.admin.common.audit import AuditLogWriter
 from kingbus.admin.common.operation import ForwardedLeaderOperation
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
+from kingbus.admin.members import models
 from kingbus.admin.members.changes import MemberOperations
-from kingbus.admin.members.join_tokens import JoinTokenOperations
+from kingbus.admin.members.join_tokens import AdmitMember, CreateToken, JoinTokenOperations
 from kingbus.base.errors import KingbusError
 from kingbus.base.membership.member import normalize_url
 from kingbus.base.pb.command_pb2 import Sealed
@@ -34,21 +34,21 @@ _ADMIT_PATH: Final = "/internal/join-listed"
 _TOKEN_SECONDS: Final = 600
 
 
-def encode_join_request(member: schema.AddMember, keys: ClusterKeyring) -> bytes:
+def encode_join_request(member: models.AddMember, keys: ClusterKeyring) -> bytes:
     """Build the body of the call, with a proof for each key of the file. The cluster may use any of them."""
     text = member.model_dump_json(exclude_unset=True)
     proofs = [each.encrypt_text("", _purpose(text)).SerializeToString() for each in (keys, *keys.decrypt_only_keys)]
     return json.dumps({"member": text, "proofs": [b64encode(each).decode() for each in proofs]}).encode()
 
 
-def decode_join_request(body: bytes, keys: ClusterKeyring) -> schema.AddMember:
+def decode_join_request(body: bytes, keys: ClusterKeyring) -> models.AddMember:
     """Return the node that asks. Raises CallRefusedError unless it has the cluster's present key."""
     try:
         request = json.loads(body)
         text = str(request["member"])
         proofs = [Sealed.FromString(b64decode(each)) for each in request["proofs"]]
         keys.open(next((each for each in proofs if each.key_id == keys.key_id), Sealed()), _purpose(text))
-        member = validated(schema.AddMember, json.loads(text))
+        member = validated(models.AddMember, json.loads(text))
     except SecretError:
         raise CallRefusedError(403, "the node's cluster-key-file lacks the cluster's key") from None
     except ValueError, KeyError, TypeError, RecursionError, DecodeError, KingbusError:
@@ -87,7 +87,7 @@ class ListedNodeAdmission:
         return b""
 
     @ForwardedLeaderOperation("POST", _ADMIT_PATH, needs_peer_port=True)
-    async def admit_listed(self, request: schema.AddMember) -> bool:
+    async def admit_listed(self, request: models.AddMember) -> bool:
         """Add the node as a learner that will be promoted, unless it is a member. Return whether it was added."""
         known = self.node.cluster.named(request.name)
         if known is not None and normalize_url(request.peer_url) in known.peer_urls:
@@ -96,6 +96,6 @@ class ListedNodeAdmission:
         await self.members.validate_joining_member(request)
         self.tokens.check_name_and_url_unused(request)
         secret_hash = hash_of(new_secret())
-        await self.tokens.store(schema.CreateToken(ttl=_TOKEN_SECONDS, secret_hash=secret_hash))
-        await self.tokens.admit(schema.AdmitMember(secret_hash=secret_hash, member=request))
+        await self.tokens.store(CreateToken(ttl=_TOKEN_SECONDS, secret_hash=secret_hash))
+        await self.tokens.admit(AdmitMember(secret_hash=secret_hash, member=request))
         return True

@@ -14,6 +14,7 @@ import trio
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError, GoneError
 from kingbus.admin.common.proposals import propose
+from kingbus.admin.members import models
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
 from kingbus.base.membership.errors import DuplicateMemberError
@@ -43,7 +44,7 @@ class MemberReplacement:
     states: Callable[[], Iterable[RelayState]]
     _lock: trio.Lock = field(default_factory=trio.Lock, init=False)
 
-    def add_member_details_to_request(self, request: schema.ReplaceMember) -> schema.ReplaceMember:
+    def add_member_details_to_request(self, request: models.ReplaceMember) -> models.ReplaceMember:
         """Add the id, Raft role and URLs of the node being replaced to the request. If the request is resent after the
         node was already removed, the leader can still add its replacement.
         """
@@ -58,7 +59,7 @@ class MemberReplacement:
         }
         return request.model_copy(update=known)
 
-    async def replace_with_empty_node(self, request: schema.ReplaceMember) -> None:
+    async def replace_with_empty_node(self, request: models.ReplaceMember) -> None:
         """On the Raft leader, remove a node that is down from the cluster, and add an empty node of the same name in
         its place. Raises ConflictError if the node is still up, and other KingbusErrors if a membership change fails.
         """

@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.api import replies
+from kingbus.admin.api.schema import Data
 from kingbus.admin.common.operation import Route
 from kingbus.admin.health.stop_turns import Intent, OtherVoter, Turn, decide_turn
 from kingbus.base.errors import KingbusError
@@ -43,6 +43,13 @@ _ACTION: Final = (
     "start the missing members, or replace one that has lost its data with `kingbus member replace NAME`. If the "
     "cluster is to be smaller, name the members that stay with `kingbus member keep NAME...`"
 )
+
+
+class StopTurnData(Data):
+    """Whether the node may stop now, and why; or else what it waits for."""
+
+    may_stop: bool
+    reason: str
 
 
 @dataclass(slots=True, kw_only=True)
@@ -92,7 +99,7 @@ class StopTurns:
         "Meanwhile no other node gets a turn. Nothing is stored.",
         is_read_only_post=True,
     )
-    async def stop_turn(self) -> replies.StopTurnData:
+    async def stop_turn(self) -> StopTurnData:
         async with self._lock:
             now = trio.current_time()
             wish = self._wish
@@ -111,7 +118,7 @@ class StopTurns:
                 _log.info("this node may stop", reason=wish.permission)
             elif wish.obstacle != before:
                 _log.info("this node waits for its turn to stop", reason=wish.obstacle)
-            return replies.StopTurnData(may_stop=bool(wish.permission), reason=wish.permission or wish.obstacle)
+            return StopTurnData(may_stop=bool(wish.permission), reason=wish.permission or wish.obstacle)
 
     async def _try_to_take_turn(self, wish: _Wish) -> None:
         """Set the wish's `permission` or its `obstacle`."""

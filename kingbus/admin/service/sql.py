@@ -15,13 +15,15 @@ from typing import Any, Final
 import trio
 
 from kingbus.admin.api.errors import status_of
-from kingbus.admin.api.schema import ChangeSource, ChangeUsers, member_id_text
+from kingbus.admin.api.schema import member_id_text
 from kingbus.admin.api.validation import validated
+from kingbus.admin.channels.models import ChangeSource
 from kingbus.admin.channels.source import CHANGE_SOURCE_PATH, FORGET_SOURCE_PATH, START_SOURCE_PATH, STOP_SOURCE_PATH
 from kingbus.admin.channels.source_change import apply_change_source_sql
 from kingbus.admin.files.purges import PURGE_PATH
 from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.admin.users.changes import CHANGE_USERS_PATH
+from kingbus.admin.users.models import ChangeUsers
 from kingbus.admin.users.plan import (
     encode_password_verifiers,
     list_users_for_listener,

@@ -12,14 +12,24 @@ from typing import TYPE_CHECKING, Final
 import trio
 from pydantic import ValidationError
 
-from kingbus.admin.api import replies, schema
+from kingbus.admin.api import schema
 from kingbus.admin.channels.channel import Channel
-from kingbus.admin.common import views
+from kingbus.admin.channels.models import REPLICAS_MAX, ReplicaData, describe_replica
 from kingbus.admin.common.operation import Route
+from kingbus.admin.common.views import ProblemData, describe_problems
 from kingbus.admin.health.source_effects import BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS
 from kingbus.admin.health.status_rows import are_archive_counts_unknown
 from kingbus.admin.status.backlogs import BacklogMeter
 from kingbus.admin.status.differing_keys import find_differing_keys
+from kingbus.admin.status.models import (
+    ClusterReplicaData,
+    ClusterStatusData,
+    CopyData,
+    MeasuresData,
+    MemberStatusData,
+    ProxyData,
+    describe_known_replica,
+)
 from kingbus.admin.status.node_health import NodeHealthCallbacks
 from kingbus.admin.status.peer_notes import PeerNote, find_clone, find_standstill, note_peers
 from kingbus.admin.status.refused_replicas import refused_login_problems
@@ -81,7 +91,17 @@ which is enough to list about 2000 replicas.
 """
 
 
-class MemberAnswer(replies.Data):
+class AttachedReplicaData(ReplicaData):
+    """A replica that is connected to one node, in the status report which that node sends to other nodes.
+
+    `seen_as` is the uuid under which the cluster tracks the replica across connections.
+    """
+
+    channel: str
+    seen_as: str
+
+
+class MemberAnswer(schema.Data):
     """The status report that one node sends to another about itself and its connected replicas.
 
     `started` is the node's start as Unix time, and `left_out` counts the replicas that did not fit into the report.
@@ -93,12 +113,12 @@ class MemberAnswer(replies.Data):
     waiting_seconds: float = 0.0
     """For how many seconds the node has known of committed Raft log entries that it has not applied yet."""
     warnings: list[str]
-    problems: Sequence[replies.ProblemData] = ()
-    replicas: list[replies.AttachedReplicaData]
+    problems: Sequence[ProblemData] = ()
+    replicas: list[AttachedReplicaData]
     left_out: int = 0
-    measures: replies.MeasuresData | None = None
+    measures: MeasuresData | None = None
     attempts: Sequence[ReplicaAttachAttempt] = ()
-    copying: replies.CopyData | None = None
+    copying: CopyData | None = None
     proxies: ProxyReport = ProxyReport()
     peers: Mapping[int, PeerNote] = {}
     shared_keys: Mapping[str, str] = {}
@@ -188,7 +208,7 @@ class ClusterStatusCollector:
             applied=self._node.status().applied,
             waiting_seconds=self._node.lag.now().seconds,
             warnings=[each.text for each in raised],
-            problems=views.describe_problems(raised),
+            problems=describe_problems(raised),
             replicas=[],
             measures=self._health.measures(),
             copying=self._health.get_data_copy_progress(),
@@ -208,7 +228,7 @@ class ClusterStatusCollector:
         summary="All members and replicas, as reported by all members",
         has_large_reply=True,
     )
-    async def ask(self) -> replies.ClusterStatusData:
+    async def ask(self) -> ClusterStatusData:
         """Query all members concurrently, and combine their reports."""
         own, asked_at = self._node.status().member_id, trio.current_time()
         answers: dict[int, MemberAnswer | str] = {own: await self._build_own_report()}
@@ -237,7 +257,7 @@ class ClusterStatusCollector:
         status.proxies = await self._describe_proxies({name: each.proxies for name, each in named.items()})
         return status
 
-    async def _describe_proxies(self, reports: Mapping[str, ProxyReport]) -> list[replies.ProxyData]:
+    async def _describe_proxies(self, reports: Mapping[str, ProxyReport]) -> list[ProxyData]:
         self._proxies.remember(list(reports.values()))
         if not any(each.sightings for each in reports.values()):
             return []
@@ -246,7 +266,7 @@ class ClusterStatusCollector:
         return await trio.to_thread.run_sync(describe_proxies, reports, self._node.cluster, instances)
 
     async def _fill_in_member_backlogs(
-        self, members: Sequence[replies.MemberStatusData], answers: Mapping[int, MemberAnswer | str], asked_at: float
+        self, members: Sequence[MemberStatusData], answers: Mapping[int, MemberAnswer | str], asked_at: float
     ) -> None:
         """Set `behind_bytes` and `behind_seconds` in each node's status: how much binary log the node had yet to apply,
         compared with the most up-to-date node.
@@ -264,7 +284,7 @@ class ClusterStatusCollector:
             for member in members:
                 if member.id == own:
                     member.warnings.append(_BACKLOG_UNKNOWN_PROBLEM.text)
-                    member.problems.extend(views.describe_problems([_BACKLOG_UNKNOWN_PROBLEM]))
+                    member.problems.extend(describe_problems([_BACKLOG_UNKNOWN_PROBLEM]))
         since = found[indexes[-1]].size if indexes[-1] in found else 0
         passed = trio.current_time() - asked_at
         for member in members:
@@ -293,7 +313,7 @@ class ClusterStatusCollector:
                 # Skip an address that cannot be parsed, because a replica may report any text as its host.
                 with contextlib.suppress(ValueError):
                     found.add(str(Address.parse(address)))
-        return sorted(found)[: schema.REPLICAS_MAX]
+        return sorted(found)[:REPLICAS_MAX]
 
     async def _fetch_member_report(self, member_id: int) -> MemberAnswer | str:
         """Fetch another node's report about itself and its connected replicas. If that fails, return the reason as a
@@ -312,7 +332,7 @@ class ClusterStatusCollector:
         except ValidationError:
             return "this member's status report is malformed"
 
-    def _build_member_statuses(self, answers: Mapping[int, MemberAnswer | str]) -> list[replies.MemberStatusData]:
+    def _build_member_statuses(self, answers: Mapping[int, MemberAnswer | str]) -> list[MemberStatusData]:
         status, steady, now = self._node.status(), trio.current_time(), time.time()
         state = self._channels()[""].relay.state
         servers, announced = state.servers, state.members
@@ -335,9 +355,9 @@ class ClusterStatusCollector:
                 self._starved_until.pop(member.id, None)
             if report is None and link and not link.is_down and steady < self._starved_until.get(member.id, steady):
                 noticed.append(STARVATION_PROBLEM)
-            problems = [*([] if report is None else report.problems), *views.describe_problems(noticed)]
+            problems = [*([] if report is None else report.problems), *describe_problems(noticed)]
             found.append(
-                replies.MemberStatusData(
+                MemberStatusData(
                     id=schema.member_id_text(member.id),
                     name=member.name,
                     role="leader" if member.id == status.leader_id else role,
@@ -401,10 +421,10 @@ def _find_archive_upload_problems(channel: Channel) -> Iterator[Problem]:
         yield Problem(code=ProblemCode.ARCHIVE_BEHIND, text=text)
 
 
-def _describe_attached_replicas(replicas: Sequence[tuple[str, ReplicaStatus]]) -> list[replies.AttachedReplicaData]:
+def _describe_attached_replicas(replicas: Sequence[tuple[str, ReplicaStatus]]) -> list[AttachedReplicaData]:
     """Convert pairs of channel name and replica status to reply models."""
     return [
-        replies.AttachedReplicaData(**dict(views.describe_replica(each)), channel=channel, seen_as=each.seen_as)
+        AttachedReplicaData(**dict(describe_replica(each)), channel=channel, seen_as=each.seen_as)
         for channel, each in replicas
     ]
 
@@ -423,22 +443,21 @@ def _encode_member_status_report(answer: MemberAnswer) -> bytes:
 
 
 def _combine_member_status_reports(
-    members: list[replies.MemberStatusData],
+    members: list[MemberStatusData],
     answers: Mapping[str, MemberAnswer],
     known: Sequence[tuple[ReplicaPurgeForecast, str]],
     now: float,
-) -> replies.ClusterStatusData:
+) -> ClusterStatusData:
     """Combine the nodes' status reports into the cluster's status, listing connected and disconnected replicas.
 
     `known` lists every replica that the cluster remembers, each with the name of its replication channel.
     """
     seen = {
-        (channel, each.retention_need.replica): views.describe_known_replica(each, channel, now)
-        for each, channel in known
+        (channel, each.retention_need.replica): describe_known_replica(each, channel, now) for each, channel in known
     }
     left = {key: each.seconds_until_cut_off for key, each in seen.items()}
     replicas = [
-        replies.ClusterReplicaData(
+        ClusterReplicaData(
             **each.model_dump(exclude={"seen_as"}),
             node=name,
             seconds_until_cut_off=left.get((each.channel, each.seen_as)),
@@ -456,7 +475,7 @@ def _combine_member_status_reports(
     for member in members:
         found = [each[member.name] for each in (refusals, differing) if member.name in each]
         member.warnings += [each.text for each in found]
-        member.problems += views.describe_problems(found, member.name)
-    return replies.ClusterStatusData(
+        member.problems += describe_problems(found, member.name)
+    return ClusterStatusData(
         members=members, replicas=replicas, away=[each for key, each in seen.items() if key not in attached]
     )

@@ -10,13 +10,13 @@ from typing import Final, cast
 
 import trio
 
-from kingbus.admin.api import replies
 from kingbus.admin.channels.source_status import SourceStatus as Sources
 from kingbus.admin.health.checks.examination import find_problems
 from kingbus.admin.health.checks.failed_requests import check_failed_api_requests
 from kingbus.admin.health.checks.finding import Finding
 from kingbus.admin.health.report import AdminPortProbes, ClusterHealthReport, SourceStatus, merge_newer_member_states
 from kingbus.admin.health.verdict import ClusterHealthVerdict, derive_cluster_verdict
+from kingbus.admin.members import models as members_models
 from kingbus.admin.status.cluster_status import ClusterStatusCollector
 from kingbus.archive.node.routes import ArchiveOperations
 from kingbus.base.api_types import ArchiveData, ClusterMemberData, ClusterStatusData, NodeStatusData, ServerStatusData
@@ -59,7 +59,7 @@ class ClusterHealthChecker:
         self,
         *,
         name: str,
-        members: Callable[[], Sequence[replies.ClusterMemberData]],
+        members: Callable[[], Sequence[members_models.ClusterMemberData]],
         channels: Callable[[], Iterable[str]],
         status: ClusterStatusCollector,
         sources: Sources,

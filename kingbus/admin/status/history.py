@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 import trio
 from pydantic import Field, FiniteFloat, ValidationError
 
-from kingbus.admin.api import replies
+from kingbus.admin.api.schema import Data
 from kingbus.admin.channels.channel import Channel
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.record_pb2 import FileRow
@@ -35,7 +35,7 @@ class ThroughputAndLagSample(NamedTuple):
     replica_lag: FiniteFloat | None = None
 
 
-class Samples(replies.Data):
+class Samples(Data):
     """The throughput and lag samples of the last minutes, keyed by the number of the sampling interval, which is its
     Unix time divided by `SAMPLE_INTERVAL_SECONDS`.
     """

@@ -5,7 +5,7 @@ resource usage.
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
-from kingbus.admin.api.replies import CopyData, MeasuresData
+from kingbus.admin.status.models import CopyData, MeasuresData
 from kingbus.base.problems import Problem
 from kingbus.base.security.reloaded_files import CertificateState
 from kingbus.cluster.storage.at_rest import LogEncodingStatus

@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from kingbus.admin.api import replies
+from kingbus.admin.api.schema import Data
 from kingbus.admin.health.summary import format_duration_rounded_down
 from kingbus.base.membership.member import Member
 from kingbus.base.problems import Problem, ProblemCode
@@ -13,7 +13,7 @@ from kingbus.cluster.node.status import NodeStatus
 _ERROR_CHARACTERS_MAX: Final = 300
 
 
-class PeerNote(replies.Data):
+class PeerNote(Data):
     """One member's observations of another."""
 
     error: str = ""

@@ -7,8 +7,8 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.api import replies
 from kingbus.admin.common.proposals import propose
+from kingbus.admin.status import models
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import Command, SourceSettings
 from kingbus.cluster.node.raft_driver import RaftDriver
@@ -23,7 +23,7 @@ QUIET_LOOKS: Final = 7
 """So many looks in a row must find no reason to wait. A replica tries to connect once a minute by default."""
 
 
-def may_need_clear_text(status: replies.ClusterStatusData, channel: str) -> bool:
+def may_need_clear_text(status: models.ClusterStatusData, channel: str) -> bool:
     """Tell whether a reader uses clear text, or may: one that is away, or one of a silent or older member."""
     return (
         any(e.problem or (e.log_version or 0) < MIN_VERSION_FOR_ENCRYPTED_SESSIONS for e in status.members)
@@ -35,7 +35,7 @@ def may_need_clear_text(status: replies.ClusterStatusData, channel: str) -> bool
 async def end_postponements(
     node: RaftDriver,
     states: Callable[[], Mapping[str, RelayState]],
-    ask: Callable[[], Awaitable[replies.ClusterStatusData]],
+    ask: Callable[[], Awaitable[models.ClusterStatusData]],
 ) -> None:
     """Keep looking, while this node leads. `states` gives the channels by name, and "" also has the members."""
     quiet: dict[str, int] = {}

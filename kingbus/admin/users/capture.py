@@ -6,8 +6,8 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError
+from kingbus.admin.users import models
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.base.pb.command_pb2 import SourceAccount, User
 from kingbus.base.security.secrets import FORWARDING_PASSWORD_CIPHER_CONTEXT, ClusterKeyring, WrongKeyError
@@ -25,7 +25,7 @@ def encode_source_account(account: SourceAccount) -> str:
     return b64encode(account.SerializeToString()).decode()
 
 
-def apply_tables_and_queries_as(user: User, order: schema.ChangeUsers) -> User:
+def apply_tables_and_queries_as(user: User, order: models.ChangeUsers) -> User:
     """Apply the `--tables` and `--queries-as` options of a request to a user. An option that the request omits keeps
     its value.
     """
@@ -107,7 +107,7 @@ def build_user_name_clash_error(name: str) -> ConflictError:
     )
 
 
-def table_filter_bypass_warnings(user: replies.UserData) -> Iterator[str]:
+def table_filter_bypass_warnings(user: models.UserData) -> Iterator[str]:
     """Yield a warning if queries that are forwarded to the source can bypass a user's `--tables` restriction."""
     if user.queries_as and user.tables and not TablePatterns.from_patterns(user.tables).has_all_tables:
         yield (

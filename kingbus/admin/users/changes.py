@@ -16,7 +16,6 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError, UnavailableError
 from kingbus.admin.api.member_requests import Forward, unpacked
 from kingbus.admin.common.audit import AuditLogWriter, redact_request_body
@@ -30,7 +29,7 @@ from kingbus.admin.common.operation import (
 )
 from kingbus.admin.common.proposals import propose, require_command_version
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
-from kingbus.admin.users import capture
+from kingbus.admin.users import capture, models
 from kingbus.admin.users.capture_checks import CaptureChecker
 from kingbus.admin.users.plan import (
     build_change_users_request,
@@ -94,7 +93,7 @@ class LeaderUserStore:
             already_done_http_status=404, is_done=_are_users_dropped, build_success_reply=lambda _applied, _body: []
         ),
     )
-    async def change_users(self, request: schema.ChangeUsers) -> list[str]:
+    async def change_users(self, request: models.ChangeUsers) -> list[str]:
         """On the Raft leader, validate an account change and write it to the Raft log. Return the accounts that were
         skipped, as with IF EXISTS.
         """
@@ -221,7 +220,7 @@ class UserOperations:
     store_server: Callable[[ServerConfig], Awaitable[None]]
 
     @Route("GET", "/users", name="list_users", role=AdminApiRole.ADMIN, summary="List the users that may log in")
-    def all(self, channel: ChannelName = "") -> list[replies.UserData]:
+    def all(self, channel: ChannelName = "") -> list[models.UserData]:
         """List the users that may log in, sorted by name. With a channel, list only the users bound to it."""
         names = {number: name for name, number in self.states()[""].channels.items()}
         users = self.states()[""].users
@@ -242,7 +241,7 @@ class UserOperations:
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
         dials=(),
     )
-    async def create(self, request: schema.CreateUser) -> replies.NewUserData:
+    async def create(self, request: models.CreateUser) -> models.NewUserData:
         """Create a user account. If the request has no password, generate one and return it in this reply; it cannot be
         retrieved later.
         """
@@ -270,7 +269,7 @@ class UserOperations:
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
         dials=(),
     )
-    async def change(self, request: schema.ChangeUser) -> replies.NewUserData:
+    async def change(self, request: models.ChangeUser) -> models.NewUserData:
         """Change a user's role, password, `--tables` or `--queries-as` options. The role of an account that
         `kingbus server start` created cannot be changed here.
         """
@@ -325,18 +324,18 @@ class UserOperations:
     @Route(
         "DELETE", "/users", role=AdminApiRole.ADMIN, summary="Drop a user", error_statuses=WRITE_ROUTE_ERROR_STATUSES
     )
-    async def drop(self, request: schema.NameUser) -> list[replies.UserData]:
+    async def drop(self, request: models.NameUser) -> list[models.UserData]:
         """Drop a user; returns the remaining users."""
         account = self._resolve_account(request, "kingbus user drop", {})
         if account.is_node_local:
             await self._store_node_local_users(partial(remove_node_local_users, names={account.name}))
         if account.stored is not None:
-            user = schema.ChangedUser(name=account.name, host=account.host)
+            user = models.ChangedUser(name=account.name, host=account.host)
             within = self._channel_number(request.channel)
-            await self._send_change_to_leader(schema.ChangeUsers(action="drop", users=[user], within=within))
+            await self._send_change_to_leader(models.ChangeUsers(action="drop", users=[user], within=within))
         return self.all(request.channel)
 
-    async def store_user_of_files(self, request: schema.CreateUser, changed: Collection[str]) -> list[str]:
+    async def store_user_of_files(self, request: models.CreateUser, changed: Collection[str]) -> list[str]:
         """Create a user of the configuration's `users`, or set its `changed` fields. Warns and raises like `create`."""
         name, password = request.name, request.password or ""
         stored = self.states()[""].users.get(name)
@@ -376,13 +375,13 @@ class UserOperations:
         """Drop a user that has left the configuration's `users`, unless a command has made it."""
         stored = self.states()[""].users.get(name)
         if stored is not None and stored.is_of_files:
-            users = [schema.ChangedUser(name=name)]
+            users = [models.ChangedUser(name=name)]
             await self._send_change_to_leader(
-                schema.ChangeUsers(action="drop", users=users, lenient=True, is_of_files=True)
+                models.ChangeUsers(action="drop", users=users, lenient=True, is_of_files=True)
             )
 
     async def _build_table_and_query_fields(
-        self, request: schema.CaptureOptions, name: str, stored: User
+        self, request: models.CaptureOptions, name: str, stored: User
     ) -> dict[str, object]:
         """Convert a request's `--tables` and `--queries-as` options to fields of a `ChangeUsers` request, encrypting
         the `--queries-as` password with the cluster key.
@@ -423,7 +422,7 @@ class UserOperations:
         return fields
 
     async def _check_capture(
-        self, request: schema.CreateUser | schema.ChangeUser, stored: User, order: schema.ChangeUsers
+        self, request: models.CreateUser | models.ChangeUser, stored: User, order: models.ChangeUsers
     ) -> list[str]:
         """Return the warnings about the user that `order` would make of `stored`, or raise TableListError."""
         user = capture.apply_tables_and_queries_as(copy_protobuf_message(stored), order)
@@ -434,14 +433,14 @@ class UserOperations:
             is_list_new=set(user.tables) != set(stored.tables),
         )
 
-    async def _send_change_to_leader(self, order: schema.ChangeUsers) -> None:
+    async def _send_change_to_leader(self, order: models.ChangeUsers) -> None:
         await self.forward("PUT", CHANGE_USERS_PATH, order.model_dump(exclude_defaults=True))
 
     def has_admin_named(self, name: str) -> bool:
         """Return whether a user with this name has the role admin, on this node or on another."""
         return any((each.name, each.role) == (name, str(AdminApiRole.ADMIN)) for each in self.all())
 
-    def _list_node_local_users(self) -> Iterable[replies.UserData]:
+    def _list_node_local_users(self) -> Iterable[models.UserData]:
         """Yield the node-local accounts that `kingbus server start` created, each with the names of the nodes that
         accept it.
         """
@@ -452,10 +451,10 @@ class UserOperations:
                 for user in server.users if server is not None else ():
                     nodes[user.name, channel, highest_role_for_rights(user.rights)].append(member.name)
         for (name, channel, role), members in nodes.items():
-            yield replies.UserData(name=name, role=str(role), channel=channel, listener_of=sorted(members))
+            yield models.UserData(name=name, role=str(role), channel=channel, listener_of=sorted(members))
 
     def _resolve_account(
-        self, request: schema.NameUser, command: str, options: Mapping[str, object]
+        self, request: models.NameUser, command: str, options: Mapping[str, object]
     ) -> _ResolvedAccount:
         """Find the account that a request names. If it gives no host, use the only account of that name, or else
         `name@%`.
@@ -517,15 +516,15 @@ class UserOperations:
             raise NotFoundError(f"no such channel: {channel}", hint="kingbus channel list")
         return number
 
-    def _build_user_reply(self, name: str, host: str, password: str, *, is_own: bool = False) -> replies.NewUserData:
+    def _build_user_reply(self, name: str, host: str, password: str, *, is_own: bool = False) -> models.NewUserData:
         for each in self.all():
             if (each.name, each.host, bool(each.listener_of)) == (name, host, is_own):
-                return replies.NewUserData(**dict(each), password=password or None)
+                return models.NewUserData(**dict(each), password=password or None)
         raise no_such_user_error(name)  # The user is missing only if another request has dropped it meanwhile.
 
 
-def _describe_user(user: User, channel: str) -> replies.UserData:
-    return replies.UserData(
+def _describe_user(user: User, channel: str) -> models.UserData:
+    return models.UserData(
         name=user.name,
         host=user.host or ANY_HOST,
         role=str(highest_role_for_rights(user.rights)),

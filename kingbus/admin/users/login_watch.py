@@ -11,10 +11,10 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.api import replies
 from kingbus.admin.api.errors import BadRequestError
 from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.common.operation import ForwardedLeaderOperation
+from kingbus.admin.users import models
 from kingbus.admin.users.source_logins import SOURCE_TEST_LOGIN_SECONDS_MAX, describe_source_login
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import User
@@ -86,7 +86,7 @@ class SourceLoginWatch:
         logins = [(login_key(server, account), user, account) for user, account in accounts if account]
         return [each for each in logins if each[1].channel == state.channel or each[0] in self._records]
 
-    def list_refused(self) -> list[replies.SourceLoginData]:
+    def list_refused(self) -> list[models.SourceLoginData]:
         return [
             describe_source_login(
                 user,

@@ -10,8 +10,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
+from kingbus.admin.users import models
 from kingbus.admin.users.capture import apply_tables_and_queries_as, has_tables_or_queries_as
 from kingbus.base.pb.command_pb2 import ServerConfig, TlsRequirement, User, UserChanges
 from kingbus.base.texts import format_shell_arguments
@@ -36,7 +36,7 @@ class PlannedUserChange:
     skipped_account_keys: list[str] = field(default_factory=list)
 
 
-def plan_user_changes(state: RelayState, order: schema.ChangeUsers) -> PlannedUserChange:
+def plan_user_changes(state: RelayState, order: models.ChangeUsers) -> PlannedUserChange:
     """Validate a request to create, change or drop accounts, and return the changes to write to the Raft log.
 
     Raises NotFoundError for missing accounts (unless `lenient`, as with IF EXISTS), ConflictError for accounts that
@@ -89,7 +89,7 @@ def plan_first_admin(state: RelayState, user: User) -> UserChanges:
     return UserChanges(users=[] if is_left_out else [user], is_first_admin=True)
 
 
-def _reject_externally_managed_users(state: RelayState, order: schema.ChangeUsers) -> None:
+def _reject_externally_managed_users(state: RelayState, order: models.ChangeUsers) -> None:
     """Raise ConflictError if the request would change a user that is managed elsewhere: one that `server start` created
     for a node's listener, or the temporary user of a point-in-time recovery.
     """
@@ -113,7 +113,7 @@ def _format_account_key(key: str) -> str:
     return key.replace("\0", "@")
 
 
-def _plan_user_creation(state: RelayState, order: schema.ChangeUsers, owned: Collection[str]) -> PlannedUserChange:
+def _plan_user_creation(state: RelayState, order: models.ChangeUsers, owned: Collection[str]) -> PlannedUserChange:
     requested = {user.key: _build_new_user(user, order) for user in order.users}
     # Treat an identical stored user as done: it has the same random salt, so an earlier attempt of this very request
     # created it.
@@ -141,7 +141,7 @@ def _plan_user_creation(state: RelayState, order: schema.ChangeUsers, owned: Col
     return PlannedUserChange(changes=UserChanges(users=new) if new else None, skipped_account_keys=taken)
 
 
-def _build_new_user(given: schema.ChangedUser, order: schema.ChangeUsers) -> User:
+def _build_new_user(given: models.ChangedUser, order: models.ChangeUsers) -> User:
     host = "" if given.host == ANY_HOST else given.host
     user = apply_tables_and_queries_as(
         User(name=given.name, host=host, channel=order.within, is_of_files=order.is_of_files), order
@@ -149,7 +149,7 @@ def _build_new_user(given: schema.ChangedUser, order: schema.ChangeUsers) -> Use
     return _set_password_verifiers(_set_user_rights(_with_tls_requirement(user, order), order.only_rights), given)
 
 
-def _apply_change_to_user(stored: User, user: schema.ChangedUser, order: schema.ChangeUsers) -> User:
+def _apply_change_to_user(stored: User, user: models.ChangedUser, order: models.ChangeUsers) -> User:
     changed = copy_protobuf_message(stored)
     if order.action == "password":
         changed = _set_user_rights(_with_tls_requirement(changed, order), order.only_rights)
@@ -183,7 +183,7 @@ def _copy_password_fields(user: User) -> User:
     )
 
 
-def _with_tls_requirement(user: User, order: schema.ChangeUsers) -> User:
+def _with_tls_requirement(user: User, order: models.ChangeUsers) -> User:
     if order.require is not None:
         user.ClearField("require")
         if order.require.kind:
@@ -202,7 +202,7 @@ def encode_password_verifiers(user: User) -> dict[str, str]:
     }
 
 
-def build_change_users_request(user: User, *, is_new: bool) -> schema.ChangeUsers:
+def build_change_users_request(user: User, *, is_new: bool) -> models.ChangeUsers:
     """Build the `ChangeUsers` request for the Raft leader that creates `user` (if `is_new`), or else sets the existing
     account's password and rights to those given in `user`.
     """
@@ -215,10 +215,10 @@ def build_change_users_request(user: User, *, is_new: bool) -> schema.ChangeUser
         "only_rights": list(user.rights) or None,
         "within": user.channel,
     }
-    return schema.ChangeUsers.model_validate(order)
+    return models.ChangeUsers.model_validate(order)
 
 
-def _set_password_verifiers(user: User, given: schema.ChangedUser) -> User:
+def _set_password_verifiers(user: User, given: models.ChangedUser) -> User:
     try:
         user.sha2_verifier = b64decode(given.sha2, validate=True)
         user.native_verifier = b64decode(given.native, validate=True)
@@ -247,7 +247,7 @@ def remove_node_local_users(servers: Mapping[int, ServerConfig], names: Collecti
     return _edit_node_local_users(servers, lambda users: [user for user in users if user.name not in names])
 
 
-def set_node_local_user_passwords(servers: Mapping[int, ServerConfig], order: schema.ChangeUsers) -> list[ServerConfig]:
+def set_node_local_user_passwords(servers: Mapping[int, ServerConfig], order: models.ChangeUsers) -> list[ServerConfig]:
     """Apply new passwords to the node-local accounts that `kingbus server start` created, and return the nodes' port
     configurations that changed.
     """

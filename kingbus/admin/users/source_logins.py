@@ -7,8 +7,8 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.api import replies
 from kingbus.admin.common.operation import Route
+from kingbus.admin.users import models
 from kingbus.base.pb.command_pb2 import User
 from kingbus.base.tasks import run_for_each
 from kingbus.mysql.protocol.errors import MySQLError
@@ -34,8 +34,8 @@ _TestResult = tuple[str, str, bool]
 
 def describe_source_login(
     user: User, channel: str, result: str, reason: str, is_account_unusable: bool
-) -> replies.SourceLoginData:
-    return replies.SourceLoginData(
+) -> models.SourceLoginData:
+    return models.SourceLoginData(
         name=user.name,
         host=user.host or ANY_HOST,
         channel=channel,
@@ -74,7 +74,7 @@ class SourceLoginChecker:
         description="This node logs in to the source with each saved --queries-as account. "
         f"Results are cached for {LOGIN_RESULT_CACHE_SECONDS:g} s.",
     )
-    async def source_logins(self) -> list[replies.SourceLoginData]:
+    async def source_logins(self) -> list[models.SourceLoginData]:
         state = self._state()
         names = {0: ""} | {number: name for name, number in state.channels.items()}
         users = [

@@ -5,13 +5,13 @@ registered backup forward.
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import trio
+from pydantic import BeforeValidator, Field
 
-from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
-from kingbus.admin.common import views
+from kingbus.admin.api.schema import GTID_SET_CHARACTERS_MAX, Body, Data, time_text
 from kingbus.admin.common.operation import LeaderRoute, LostReplyRetryRule, Route
 from kingbus.admin.common.proposals import propose
 from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
@@ -24,7 +24,7 @@ from kingbus.mysql.servers.server_info import FILE_POSITION_MODE
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.state.backup_needs import build_needed_gtids_lister
-from kingbus.relay.state.backups import describe_exceeded_backup_limit
+from kingbus.relay.state.backups import BACKUP_NAME_PATTERN, RegisteredBackup, describe_exceeded_backup_limit
 
 if TYPE_CHECKING:
     from kingbus.archive.node.checks import ArchiveVerifier
@@ -33,6 +33,46 @@ BACKUPS_PER_CHUNK: Final = 50
 """How many backups are formatted at a time. The number is small because GTID sets may be long."""
 
 _log = get_logger("admin")
+
+
+def _validate_backup_name(value: object) -> str:
+    if not isinstance(value, str) or not BACKUP_NAME_PATTERN.fullmatch(value):
+        raise ValueError("must be 1 to 64 letters, digits and ._:@/+- without spaces")
+    return value
+
+
+BackupName = Annotated[str, BeforeValidator(_validate_backup_name)]
+
+
+class NoteBackup(Body):
+    """A request to register a database backup with its GTID set, so that the archive keeps the binlog files needed to
+    roll it forward. A registered backup of the same name is replaced.
+    """
+
+    name: BackupName
+    gtids: Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS_MAX)]
+
+
+class ForgetBackup(Body):
+    """A request to unregister a database backup, so that the archive no longer keeps the binlog files needed to roll
+    that backup forward.
+    """
+
+    name: BackupName
+
+
+class BackupData(Data):
+    """A database backup that an operator has registered, with its GTID set and the time of registration.
+
+    `complete` is true if the relay or its binlog archive still has every transaction needed to roll the backup forward.
+    `warning` is set only in the reply to the registration, if the archive has not recorded the backup yet.
+    """
+
+    name: str
+    gtids: str
+    time: str | None
+    complete: bool
+    warning: str | None = None
 
 
 @dataclass(eq=False, kw_only=True)
@@ -52,18 +92,16 @@ class BackupOperations:
     backups_changed: Callable[[], Awaitable[str]] | None
 
     @Route("GET", "/backups", role=AdminApiRole.READ, summary="The backups")
-    async def list_backups(self) -> AsyncIterator[Sequence[replies.BackupData]]:
+    async def list_backups(self) -> AsyncIterator[Sequence[BackupData]]:
         """Yield the registered backups sorted by name, in batches because their GTID sets may be long."""
         noted, checks = sorted(self.relays.state.backups.items()), self.checks
         purged = self.relays.state.purged if checks is None else checks.purged()
         list_needed = build_needed_gtids_lister(self.relays.state, purged)
         for at in range(0, len(noted), BACKUPS_PER_CHUNK):
             some = noted[at : at + BACKUPS_PER_CHUNK]
-            yield await trio.to_thread.run_sync(views.describe_backups, some, list_needed)
+            yield await trio.to_thread.run_sync(describe_backups, some, list_needed)
 
-    async def _list_backups_with_warning(
-        self, request: schema.NoteBackup, result: str
-    ) -> AsyncIterator[Sequence[replies.BackupData]]:
+    async def _list_backups_with_warning(self, request: NoteBackup, result: str) -> AsyncIterator[Sequence[BackupData]]:
         """Build the reply to a backup's registration: all registered backups, in batches. If the leader could not copy
         the backup list to the archive, its warning (`result`) is attached to the new backup.
         """
@@ -80,7 +118,7 @@ class BackupOperations:
         "backup forward. A registered backup of the same name is replaced.",
         build_reply_method=_list_backups_with_warning,
     )
-    async def note(self, request: schema.NoteBackup) -> str:
+    async def note(self, request: NoteBackup) -> str:
         """Register a database backup and its GTID set, so that the archive keeps the binlog files needed to roll it
         forward.
 
@@ -119,7 +157,7 @@ class BackupOperations:
             is_done=lambda applied, body: body["name"] not in applied.cluster_wide_state.backups,
         ),
     )
-    async def forget(self, request: schema.ForgetBackup) -> str:
+    async def forget(self, request: ForgetBackup) -> str:
         """Unregister a database backup, so that the archive no longer retains binlog files for rolling it forward.
         Raises NotFoundError for an unknown name.
         """
@@ -140,3 +178,20 @@ def _gtid_origin_servers(gtids: GtidSet) -> set[bytes]:
     GTID position names only the last server that wrote to each domain.
     """
     return {uuid[:-4] if is_mariadb_domain_server_key(uuid) else uuid for uuid in gtids.uuids()}
+
+
+def describe_backups(
+    noted: Sequence[tuple[str, RegisteredBackup]], list_needed: Callable[[GtidSet], GtidSet]
+) -> list[BackupData]:
+    """Build the admin API's list of registered database backups. A backup is `complete` if it contains what
+    `list_needed` returns for its set: transactions that are no longer available from the relay or its binlog archive.
+    """
+    return [
+        BackupData(
+            name=name,
+            gtids=str(each.gtids),
+            time=time_text(each.time),
+            complete=each.contains_gtids(list_needed(each.gtids)),
+        )
+        for name, each in noted
+    ]

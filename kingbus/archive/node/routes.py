@@ -5,17 +5,19 @@
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import trio
+from pydantic import Field, StrictInt
 
-from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError, UnavailableError
+from kingbus.admin.api.schema import Body, Data, time_text
 from kingbus.admin.channels.channel import Channel
-from kingbus.admin.common import views
 from kingbus.admin.common.operation import WRITE_ROUTE_ERROR_STATUSES, ForwardedLeaderOperation, Route
 from kingbus.admin.files.file_list import BinlogFileLister
+from kingbus.admin.files.models import ArchivedFileData
 from kingbus.archive.errors import ArchiveError
+from kingbus.archive.node.archiver import Archiver
 from kingbus.base.errors import KingbusError
 from kingbus.relay.accounts.roles import AdminApiRole
 
@@ -24,6 +26,92 @@ if TYPE_CHECKING:
 
 ARCHIVE_PROGRESS_PATH: Final = "/internal/archive/end"
 ARCHIVE_PROGRESS_CALL_SECONDS_MAX: Final = 1.0
+
+
+class VerifyArchivedFile(Body):
+    """A request to verify the checksums of one part of an archived binlog file. To continue with the next part, set
+    `chunk` to the previous reply's `next_chunk`.
+    """
+
+    file: Annotated[str, Field(min_length=1, max_length=512)]
+    chunk: Annotated[StrictInt, Field(ge=0)] = 0
+
+
+class ArchivedSizeData(Data):
+    """The name and size of an archived binlog file that `kingbus archive verify` will check."""
+
+    name: str
+    size: int
+
+
+class ArchiveData(Data):
+    """The status of the binlog archive as this node sees it. Only the Raft leader knows about
+    failed uploads.
+
+    If binlog files are missing from the archive, `backup_after_gap` names a registered database backup that can be
+    rolled forward without them. `unreadable` says why the list of archived files may be incomplete.
+    `files_behind` is null until this node has read the archive.
+    `has_conflict` says whether `error` is about an object that another cluster may have written.
+    """
+
+    target: str
+    serving: bool
+    archiving: bool
+    is_encrypted: bool | None = None
+    files: int
+    files_behind: int | None
+    files_missing: int
+    backup_after_gap: str | None = None
+    oldest: str | None
+    newest: str | None
+    last_success: str | None
+    error: str
+    has_conflict: bool | None = None
+    errors: int
+    damaged: list[str]
+    unreadable: str | None = None
+    recoverable_until: str | None
+    recoverable_gtid_set: str
+
+
+class ArchiveFaultData(Data):
+    """A fault that verification found in the binlog archive, with the name of the affected binlog file or storage
+    object. `is_missing` says that the file's data object does not exist, so that the file cannot be read.
+    """
+
+    file: str
+    problem: str
+    is_missing: bool = False
+
+
+class AcceptedGapData(Data):
+    """A gap in the binary log that an operator accepted with `kingbus source accept-gap`.
+    `missing_before` is the GTID set that the relay never received, or "" without GTIDs. `file` is the binlog file that
+    follows the gap.
+    """
+
+    file: str
+    missing_before: str
+
+
+class ArchiveToVerifyData(Data):
+    """The first step of verifying the binlog archive: the list of archived files to read, and the faults and gaps that
+    the archive's catalogue alone reveals.
+    """
+
+    files: list[ArchivedSizeData]
+    faults: list[ArchiveFaultData]
+    gaps: list[AcceptedGapData]
+
+
+class VerifiedPartData(Data):
+    """The result of reading one part of an archived binlog file and checking its checksums. Send `next_chunk` in the
+    next request to continue; it is null at the file's end.
+    """
+
+    size: int
+    next_chunk: int | None
+    problem: str | None
 
 
 class ArchiveOperations:
@@ -54,14 +142,14 @@ class ArchiveOperations:
         role=AdminApiRole.READ,
         summary="Show the status of the binlog archive, or null if none is configured",
     )
-    async def status(self) -> replies.ArchiveData | None:
+    async def status(self) -> ArchiveData | None:
         """Return the status of the binlog archive, or None if none is configured. If this node is not the one that
         uploads, ask the Raft leader for the latest recoverable time and GTID set.
         """
         archive = self._channel("").archive
         if archive is None:
             return None
-        status = views.describe_archive_status(archive)
+        status = describe_archive_status(archive)
         if status.files_missing and self._checks is not None:
             status.backup_after_gap = self._checks.find_backup_with_purged_gtids()
         if not status.archiving:
@@ -77,10 +165,10 @@ class ArchiveOperations:
         no archive is configured.
         """
         archive = self._channel("").archive
-        return views.describe_latest_recoverable_point(archive) if archive is not None else None
+        return describe_latest_recoverable_point(archive) if archive is not None else None
 
     @Route("GET", "/archive/files", role=AdminApiRole.READ, summary="The files in the archive", error_statuses=(503,))
-    def archived(self) -> AsyncIterator[Sequence[replies.ArchivedFileData]]:
+    def archived(self) -> AsyncIterator[Sequence[ArchivedFileData]]:
         if (archive := self._channel("").archive) is not None:
             archive.require_key()
         return self._lists.list_archived_files(archive)
@@ -93,7 +181,7 @@ class ArchiveOperations:
         error_statuses=(409, 503),
         is_read_only_post=True,
     )
-    async def verify_archive(self) -> replies.ArchiveToVerifyData:
+    async def verify_archive(self) -> ArchiveToVerifyData:
         """List the archived binlog files, with the faults that can be found without reading the files' contents. Raises
         UnavailableError if the archive cannot be reached.
         """
@@ -105,12 +193,10 @@ class ArchiveOperations:
             files, faults = await checks.files()
         except ArchiveError as error:
             raise UnavailableError(str(error), hint=error.hint) from error
-        return replies.ArchiveToVerifyData(
-            files=[replies.ArchivedSizeData(name=file.row.served_name, size=file.size) for file in files],
-            faults=[replies.ArchiveFaultData(**asdict(fault)) for fault in faults],
-            gaps=[
-                replies.AcceptedGapData(file=name, missing_before=gtids) for name, gtids in list_accepted_gaps(files)
-            ],
+        return ArchiveToVerifyData(
+            files=[ArchivedSizeData(name=file.row.served_name, size=file.size) for file in files],
+            faults=[ArchiveFaultData(**asdict(fault)) for fault in faults],
+            gaps=[AcceptedGapData(file=name, missing_before=gtids) for name, gtids in list_accepted_gaps(files)],
         )
 
     @Route(
@@ -121,7 +207,7 @@ class ArchiveOperations:
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
         is_read_only_post=True,
     )
-    async def verify_file(self, request: schema.VerifyArchivedFile) -> replies.VerifiedPartData:
+    async def verify_file(self, request: VerifyArchivedFile) -> VerifiedPartData:
         """Read one part of an archived binlog file and verify its checksums. Raises NotFoundError for an unknown file
         or part, and UnavailableError if the archive cannot be read.
         """
@@ -133,9 +219,41 @@ class ArchiveOperations:
             raise NotFoundError(
                 f"the binlog file {request.file} is not in the archive, or has no chunk number {request.chunk}"
             )
-        return replies.VerifiedPartData(size=found.size, next_chunk=found.next_chunk, problem=found.problem or None)
+        return VerifiedPartData(size=found.size, next_chunk=found.next_chunk, problem=found.problem or None)
 
     def _require_archive_checks(self) -> ArchiveVerifier:
         if self._checks is None:
             raise ConflictError("no archive is configured")
         return self._checks
+
+
+def describe_archive_status(archive: Archiver) -> ArchiveData:
+    """Build the admin API's status of the binlog archive from this node's archiver."""
+    status, end = archive.status(), describe_latest_recoverable_point(archive)
+    return ArchiveData(
+        target=status.store_location,
+        serving=status.serves_replicas,
+        archiving=status.is_uploading_node,
+        is_encrypted=status.is_encrypted,
+        files=status.files,
+        files_behind=status.files_behind,
+        files_missing=status.files_missing,
+        oldest=status.oldest_file_name or None,
+        newest=status.newest_file_name or None,
+        last_success=time_text(status.last_success),
+        error=status.error,
+        has_conflict=status.has_conflict,
+        errors=status.error_count,
+        damaged=list(status.damage_messages),
+        unreadable=archive.catalogue_read_error or None,
+        recoverable_until=end["recoverable_until"],
+        recoverable_gtid_set=end["recoverable_gtid_set"] or "",
+    )
+
+
+def describe_latest_recoverable_point(archive: Archiver) -> dict[str, str | None]:
+    """Return the latest time and GTID set to which a database can be recovered from the binlog archive, as fields of
+    `ArchiveData`.
+    """
+    until, gtids = archive.latest_recoverable_point()
+    return {"recoverable_until": time_text(until), "recoverable_gtid_set": str(gtids)}

@@ -133,9 +133,8 @@ class DataDirectoryBinlogFiles:
         return self._relay
 
     def files(self) -> list[ExportableFile]:
-        from kingbus.admin.common.views import is_binlog_file_complete
         from kingbus.relay.log.file_content import count_stored_bytes
-        from kingbus.relay.state.gaps import missing_before
+        from kingbus.relay.state.gaps import is_binlog_file_complete, missing_before
 
         state = self._relay.state
         return [

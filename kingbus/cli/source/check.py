@@ -137,8 +137,8 @@ def _validate_tls_options(mode: str, ca: str, cert: str, key: str) -> TlsOptions
     """Validate the TLS options by the same rules as `source set`, and return them. Raises UsageError."""
     from pydantic import ValidationError
 
-    from kingbus.admin.api.schema import SourceTls
     from kingbus.admin.api.validation import sentence
+    from kingbus.admin.channels.models import SourceTls
     from kingbus.base.pb.command_pb2 import TlsOptions
 
     chosen = mode or ("verify-ca" if ca else "preferred")

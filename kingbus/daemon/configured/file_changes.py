@@ -144,7 +144,7 @@ class FileChanges:
                 outdated = history.list_outdated(statement.digests, supporters)
                 await topic.apply(subject, replace(note.change_to(statement), outdated=outdated))
             except KingbusError as error:
-                if status_of(error) == UnavailableError.status:
+                if status_of(error) == UnavailableError.http_status:
                     raise
                 self._record_refusal(subject, attempt, error)
                 if note.refused != statement.digests:

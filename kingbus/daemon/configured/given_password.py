@@ -188,7 +188,7 @@ class ConfiguredPasswordWatcher:
             await self._stored.replace(given)
         except KingbusError as error:
             self._refusal, known = error.explain(), self._refusal
-            self._is_refused = status_of(error) != UnavailableError.status
+            self._is_refused = status_of(error) != UnavailableError.http_status
             if not self._is_refused:
                 # Storing the password failed for a temporary reason, such as a missing Raft leader. The next call
                 # retries without a delay.

@@ -9,10 +9,10 @@ This module must not depend on how anything is replicated.
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import KW_ONLY, dataclass, field, replace
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError
 from kingbus.admin.channels.described_source import DescribedSource
 from kingbus.admin.channels.listener import ReplicaPortController
+from kingbus.admin.channels.models import AddChannel
 from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.channels.source_keys import list_values
 from kingbus.admin.channels.stored_source import CHANGE_PASSWORD_PATH
@@ -326,7 +326,7 @@ class ConfiguredChannelCreator:
             return
         for name in self._names:
             if name not in {*self._relays.state.channels, *self._removed_channel_names}:
-                await self._operations().channels.add(schema.AddChannel(name=name))
+                await self._operations().channels.add(AddChannel(name=name))
 
     @property
     def _removed_channel_names(self) -> Iterable[str]:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Final, Protocol
 
-from kingbus.admin.api import schema
+from kingbus.admin.channels.models import SourcePassword
 from kingbus.admin.channels.source import SourceOperations
 from kingbus.base import log
 from kingbus.base.problems import ProblemCode
@@ -82,6 +82,6 @@ class SourcePasswordTopic:
             return
         stored = channel.source.stored.find_password_for_user(change.text("user"))
         if stored is not None and stored != change.values["password"]:
-            await channel.source.stored.change_password(schema.SourcePassword(mysql_password=change.text("password")))
+            await channel.source.stored.change_password(SourcePassword(mysql_password=change.text("password")))
             self._retried.discard(subject)
             _log.info("a changed password was stored in the log", origin=subject)

@@ -6,9 +6,9 @@ from typing import Final
 import trio
 from pydantic import ValidationError
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, UnavailableError
 from kingbus.admin.users.changes import UserOperations
+from kingbus.admin.users.models import CreateUser
 from kingbus.admin.users.table_rules import TableListError
 from kingbus.base import log
 from kingbus.base.errors import UnacceptedRiskError
@@ -94,7 +94,7 @@ class UserTopic:
             return
         given = {key: key in _ACCEPTING_KEYS or text for key in change.values if (text := change.text(key))}
         try:
-            request = schema.CreateUser.model_validate({"name": name, **given})
+            request = CreateUser.model_validate({"name": name, **given})
         except ValidationError as error:
             detail = error.errors()[0]
             key = ".".join(map(str, detail["loc"]))
@@ -118,7 +118,7 @@ class UserTopic:
         for warning in warnings:
             _log.warning("check the tables of a user of the files", user=name, reason=warning)
 
-    async def _refuse_older_files(self, request: schema.CreateUser, stored: User | None, keys: Collection[str]) -> None:
+    async def _refuse_older_files(self, request: CreateUser, stored: User | None, keys: Collection[str]) -> None:
         """Raise ConflictError if the `keys` would bring an earlier password or list back, and no command has."""
         name = format_shell_arguments(request.name, host=ANY_HOST)
         what, way = "", ""

@@ -11,8 +11,8 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.api.replies import CopyData
 from kingbus.admin.health.summary import describe_copy_progress
+from kingbus.admin.status.models import CopyData
 from kingbus.base import log
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.cluster.storage.at_rest import LogEncryptionKeyring

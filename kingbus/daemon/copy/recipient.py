@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.api.replies import CopyData
+from kingbus.admin.status.models import CopyData
 from kingbus.base import log
 from kingbus.base.backoff import ExponentialBackoff
 from kingbus.base.errors import KingbusError

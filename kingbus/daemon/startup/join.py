@@ -15,9 +15,9 @@ from typing import Any
 import trio
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
-from kingbus.admin.api.schema import AddMember
 from kingbus.admin.api.token_text import TokenText
 from kingbus.admin.api.validation import validated
+from kingbus.admin.members.models import AddMember
 from kingbus.base import log
 from kingbus.base.api_types import NameToken, RemoveMember
 from kingbus.base.errors import KingbusError

@@ -8,8 +8,8 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.api.schema import AddMember
 from kingbus.admin.members.listed_nodes import LISTED_JOIN_RPC_METHOD, encode_join_request
+from kingbus.admin.members.models import AddMember
 from kingbus.base import log
 from kingbus.base.errors import KingbusError
 from kingbus.base.security.secrets import ClusterKeyring

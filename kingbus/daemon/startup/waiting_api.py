@@ -11,14 +11,17 @@ from urllib.parse import parse_qs
 from fastapi.responses import JSONResponse, Response
 
 from kingbus import __version__
-from kingbus.admin.api import replies
 from kingbus.admin.api.codes import CATCHING_UP, NODE_WAITING
 from kingbus.admin.api.errors import body_of, no_leader
 from kingbus.admin.api.schema import member_id_text
+from kingbus.admin.channels.models import ServerStatusData
 from kingbus.admin.common.views import describe_problems
 from kingbus.admin.http.access import HEALTH_PATHS, AccessMiddleware, AccessSettings, AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.http.answers import build_success_response
 from kingbus.admin.http.rules import READ_ONLY_HTTP_METHODS, route_template_for_path
+from kingbus.admin.keys.models import AuthorityData
+from kingbus.admin.members.models import ClusterMemberData, MemberData
+from kingbus.admin.status.models import HealthData, NodeStatusData
 from kingbus.base import metrics
 from kingbus.base.inputs.portable_json import portable
 from kingbus.base.membership.cluster import Cluster
@@ -97,7 +100,7 @@ class WaitingApi:
     def _describe(self, path: str) -> object:
         """Return the data of a GET request, or None if only a member could know it."""
         routes: dict[str, Callable[[], object]] = {
-            "/health": lambda: replies.HealthData(role=WAITING_ROLE, leader="", lag_seconds=None),
+            "/health": lambda: HealthData(role=WAITING_ROLE, leader="", lag_seconds=None),
             "/status": self._status,
             "/members": self._members,
             "/cluster": self._cluster,
@@ -107,9 +110,9 @@ class WaitingApi:
         }
         return routes[path]() if path in routes else None
 
-    def _status(self) -> replies.NodeStatusData:
+    def _status(self) -> NodeStatusData:
         node, wait = self._node, self._node.current_wait()
-        return replies.NodeStatusData(
+        return NodeStatusData(
             name=node.name,
             id=member_id_text(node.member_id),
             role=WAITING_ROLE,
@@ -130,14 +133,14 @@ class WaitingApi:
             ),
         )
 
-    def _members(self) -> list[replies.MemberData] | None:
+    def _members(self) -> list[MemberData] | None:
         node = self._node
         # The founders say nothing about a cluster that has run, and a guard would take them for its members.
         has_run = node.current_wait().kind in {WaitKind.LOST, WaitKind.UNLISTED, WaitKind.ALL_EMPTY}
         if node.founders is None or has_run:
             return None
         return [
-            replies.MemberData(
+            MemberData(
                 id=member_id_text(each.id),
                 name=each.name,
                 peer_urls=list(each.peer_urls),
@@ -148,23 +151,23 @@ class WaitingApi:
             for each in sorted(node.founders, key=lambda each: each.name)
         ]
 
-    def _cluster(self) -> list[replies.ClusterMemberData] | None:
+    def _cluster(self) -> list[ClusterMemberData] | None:
         if (members := self._members()) is None:
             return None
         own = self._node.name
-        return [replies.ClusterMemberData(**dict(each), is_leader=False, is_up=each.name == own) for each in members]
+        return [ClusterMemberData(**dict(each), is_leader=False, is_up=each.name == own) for each in members]
 
-    def _authority(self) -> replies.AuthorityData | None:
+    def _authority(self) -> AuthorityData | None:
         if self._lineage is None:
             return None
         trusted = self._lineage.trusted_authorities
-        return replies.AuthorityData(
+        return AuthorityData(
             fingerprint=trusted.authority.fingerprint, certificate=trusted.accepted_authorities_pem(), former=[]
         )
 
 
-def _describe_stopped_listener() -> replies.ServerStatusData:
-    return replies.ServerStatusData(
+def _describe_stopped_listener() -> ServerStatusData:
+    return ServerStatusData(
         status="stopped",
         addr="",
         user="",

@@ -7,7 +7,7 @@ certificates are required from then on. This module must not depend on sockets.
 import time
 from collections.abc import Awaitable, Callable, Collection
 
-from kingbus.admin.common.views import members_without_certificates
+from kingbus.admin.status.models import members_without_certificates
 from kingbus.base import log, metrics
 from kingbus.daemon.cluster_view import ClusterView
 

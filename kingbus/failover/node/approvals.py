@@ -10,8 +10,9 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kingbus.admin.api import schema
+from kingbus.admin.channels.models import Failover, SourceSettings
 from kingbus.base.errors import KingbusError
+from kingbus.failover.node import models
 
 CHANGE_APPROVALS_PATH: Final = "/internal/source/approvals"
 
@@ -34,21 +35,21 @@ def approval_change_for_request(request: object) -> ApprovedAddressesChange | No
     add: list[str] = []
     drop: list[str] = []
     match request:
-        case schema.SourceSettings() if request.addresses:
+        case SourceSettings() if request.addresses:
             add = request.addresses
-        case schema.Failover(to=str(address)) | schema.BeginPromotion(candidate=address):
+        case Failover(to=str(address)) | models.BeginPromotion(candidate=address):
             add = [address]
-        case schema.AdvancePromotion(fenced=schema.FencedServer(address=address)):
+        case models.AdvancePromotion(fenced=models.FencedServer(address=address)):
             add = [address]
-        case schema.EditInstance():
+        case models.EditInstance():
             # Approve the address for automatic failover only if the request adds the server or sets its role or
             # `may_promote`. Other edits, such as a new failover priority, do not approve it.
             is_bare = request.model_fields_set <= {"address", "channel"}
             if is_bare or request.role is not None or request.may_promote is not None:
                 add = [request.address]
-        case schema.ApproveInstance():
+        case models.ApproveInstance():
             return None
-        case schema.NameInstance(address=address) | schema.ForgetCandidate(mysql_addr=address):
+        case models.NameInstance(address=address) | models.ForgetCandidate(mysql_addr=address):
             drop = [address]
         case _:
             return None

@@ -13,10 +13,10 @@ from datetime import UTC, datetime
 from functools import cached_property
 from typing import Final
 
-from kingbus.admin.api import schema
 from kingbus.admin.journal.change_detector import FORGET_SUBJECT_AFTER_SECONDS, JOURNAL_KIND_SOURCE, JournalObservation
 from kingbus.base.pb.command_pb2 import JournalLine, Promotion
 from kingbus.base.texts import escape_and_truncate, format_count_with_noun
+from kingbus.failover.node import models
 from kingbus.failover.node.guards import FormerSourceState
 from kingbus.failover.node.promotion_evidence import ObservedPromotion
 from kingbus.relay.state.instances import ROLE_FORMER_SOURCE, ROLE_REPLICA, ROLE_SEEDING, DatabaseInstance
@@ -124,7 +124,7 @@ class PromotionJournalObserver:
         yield self._make_step_observation(record, "", f"promoted, {record.candidate}", text)
         yield self._make_step_observation(record, "pause", "resumed", self._describe_write_pause(found))
 
-    def observe_undone_transactions(self, reports: Iterable[schema.Rewound]) -> Iterator[JournalObservation]:
+    def observe_undone_transactions(self, reports: Iterable[models.Rewound]) -> Iterator[JournalObservation]:
         """Yield an event journal entry for each `kingbus source rejoin --rewind`, which undoes transactions that only a
         former source had. The entry names the GTIDs and the file that holds their copy.
         """

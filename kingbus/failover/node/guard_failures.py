@@ -1,8 +1,12 @@
 """The leader's routes that record what the guards have left undone."""
 
 from collections.abc import Callable, Collection
+from typing import Annotated
+
+from pydantic import Field
 
 from kingbus.admin.api import schema
+from kingbus.admin.api.schema import OfChannel
 from kingbus.admin.channels.stored_source import require_chosen_source
 from kingbus.admin.common.operation import LeaderRoute
 from kingbus.base.pb.command_pb2 import GuardFailure, SourceChoice
@@ -16,6 +20,25 @@ from kingbus.relay.state.guard_failures import (
     note_guard_hook,
     record_failure,
 )
+
+
+class GuardOutcome(OfChannel):
+    """A report that a guard's `task` has failed at a server that has `role`, or without a `reason` that it is done."""
+
+    address: Annotated[str, Field(min_length=1, max_length=300)]
+    task: Annotated[str, Field(min_length=1, max_length=100)]
+    role: Annotated[str, Field(max_length=100)] = ""
+    reason: Annotated[str, Field(max_length=2000)] = ""
+    hint: Annotated[str, Field(max_length=2000)] = ""
+    only_if_due: bool = False
+    """Whether to ignore the report unless the end of a hook is awaited."""
+
+
+class GuardHook(OfChannel):
+    """A report of whether the guard `name` has a hook."""
+
+    name: Annotated[str, Field(min_length=1, max_length=300)]
+    has_hook: bool
 
 
 class GuardFailureOperations:
@@ -34,7 +57,7 @@ class GuardFailureOperations:
         role=AdminApiRole.OPERATE,
         summary="Record what a guard has failed to do at a server, or that it is done",
     )
-    async def note_failure(self, request: schema.GuardOutcome) -> str:
+    async def note_failure(self, request: GuardOutcome) -> str:
         def change(choice: SourceChoice) -> None:
             roles = {each.address: each.role for each in self._records.list_recorded_servers()}
             failure = GuardFailure(**request.model_dump(exclude={"channel", "only_if_due"}))
@@ -58,7 +81,7 @@ class GuardFailureOperations:
         role=AdminApiRole.OPERATE,
         summary="Record whether a guard has a hook",
     )
-    async def note_hook(self, request: schema.GuardHook) -> str:
+    async def note_hook(self, request: GuardHook) -> str:
         return await self._update(
             lambda choice: note_guard_hook(choice, request.name, has_hook=request.has_hook, running=self._list_guards())
         )

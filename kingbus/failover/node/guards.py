@@ -7,20 +7,32 @@ guard should be running, which lets a new leader notice a missing guard.
 import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal, TypeAlias
+from typing import Annotated, Any, Final, Literal, TypeAlias
 
 import trio
+from pydantic import Field
 
-from kingbus.admin.api import replies, schema
+from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError, SourceRefusedError
+from kingbus.admin.api.schema import Data, OfChannel
+from kingbus.admin.channels.models import (
+    Failover,
+    FailoverReadinessData,
+    InstanceData,
+    PromotionData,
+    ScheduleData,
+    describe_promotion,
+    describe_scheduled_events,
+)
 from kingbus.admin.channels.stored_source import require_chosen_source
-from kingbus.admin.common import views
 from kingbus.admin.common.operation import LeaderRoute
 from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.base.problems import Effect, Problem, ProblemCode
+from kingbus.failover.node import models
 from kingbus.failover.node.departures import ListenerDepartures
 from kingbus.failover.node.failure_advice import list_failure_problems
 from kingbus.failover.node.instances import DatabaseServerOperations
+from kingbus.failover.node.models import Schedule
 from kingbus.failover.node.obstacle_advice import list_obstacle_problems
 from kingbus.failover.node.outages import LeaderlessPeriodTracker
 from kingbus.failover.node.promotion_record import event_schedule_to_record
@@ -67,6 +79,82 @@ certain.
 """
 
 
+class ExpectGuard(OfChannel):
+    """A request to record whether a guard should be running, so that its absence is reported.
+
+    `schedule` lists the MySQL scheduled events of the server at `source`, which are enabled on the new source after a
+    failover.
+    """
+
+    is_guarded: bool
+    source: Annotated[str, Field(max_length=300)] = ""
+    schedule: Schedule | None = None
+
+
+class UnsafeCommits(OfChannel):
+    """A report that the server `source` may acknowledge commits to clients before the relay has received them, and why.
+    Automatic failover is then suspended, because it could lose those commits.
+    """
+
+    source: Annotated[str, Field(min_length=1, max_length=300)]
+    reason: Annotated[str, Field(min_length=1, max_length=1000)]
+
+
+class GuardViewData(Data):
+    """The cluster state that the leader sends to a guard (`kingbus source guard`), which decides from it whether to
+    promote a replica.
+
+    `reach` is the leader's contact with the source: heard (events arrive), reached (it answers), lost or unknown.
+    `reached_by` lists the nodes that reach a source which the leader cannot reach. `obstacle` is the relay's reason
+    against a failover. `semi_sync` is true if commits should wait for the relay's acknowledgement. `lost_commits` names
+    the commits that a restarted source lacks. `hung_source` names a source that is lost because its disk hangs.
+    """
+
+    source: str
+    reach: str
+    reached_by: list[str]
+    obstacle: str
+    obstacle_kind: str = ""
+    promotion: PromotionData | None
+    seconds_since_failover: int | None
+    awaiting_rejoin: list[str]
+    is_guarded: bool
+    schedule: ScheduleData | None
+    guards: list[str]
+    tls_source: str = ""
+    """The source's address if it has used TLS. Commands and guards then do not log in there without TLS."""
+    review_revision: int = 0
+    instances: list[InstanceData] = []  # noqa: RUF012
+    semi_sync: bool = False
+    lost_commits: str = ""
+    hung_source: str = ""
+    keeps_instances: bool = False
+    maintenance_until: str | None = None
+    primary_evidence: str = ""
+    """Why the source server is believed to be the writable primary. The value is `promoted` if kingbus promoted the
+    server, `wrote` if the last transaction originated there or on a former source, and `standby` if the server has
+    never been seen to accept writes.
+    """
+    seconds_since_outage: float | None = None
+    """Seconds since the relay cluster's last outage ended. An outage is a long time without a Raft leader, or the time
+    before the leader's process started.
+    """
+    is_checked_since_outage: bool
+    """Whether a leader has checked at the source, since that outage, that its record of safe commits is right."""
+    keeps_failures: bool = False
+    """Whether the cluster can record what guards have left undone."""
+    failures: dict[str, list[str]] = {}  # noqa: RUF012
+    """The tasks that are on record as failed, by the server's address."""
+    hook_guards: list[str] = []  # noqa: RUF012
+    """The guards that are on record as having a hook."""
+    leaving_listeners: list[str] = []  # noqa: RUF012
+    """The addresses for replicas of the members that are being removed."""
+    removed_listeners: list[str] = []  # noqa: RUF012
+    """The same of removed members, unless a present member has the address."""
+    approved: list[str]
+    """The server addresses at which guards may log in."""
+
+
 @dataclass(eq=False, kw_only=True)
 class GuardOperations:
     """Answers the guards of one channel, and keeps their latest reports in memory."""
@@ -80,7 +168,7 @@ class GuardOperations:
     outages: LeaderlessPeriodTracker
     departures: ListenerDepartures
     clock: Callable[[], float]
-    _reports: dict[str, tuple[float, schema.GuardReport]] = field(default_factory=dict, init=False)
+    _reports: dict[str, tuple[float, models.GuardReport]] = field(default_factory=dict, init=False)
     _answered: set[str] = field(default_factory=set, init=False)
     """The guards whose latest report followed closely on another, so that it rests on a recent answer."""
     _heard_since: float = field(default=-math.inf, init=False)
@@ -94,10 +182,10 @@ class GuardOperations:
         summary="Accept a guard's report and return the cluster state",
         description="The reply waits up to a second for the source's state to change. If no "
         "events arrive from the source, all voting nodes try to log in to it.",
-        reply_data_type=replies.GuardViewData,
+        reply_data_type=GuardViewData,
         is_read_only_post=True,
     )
-    async def report(self, request: schema.GuardReport) -> dict[str, Any]:
+    async def report(self, request: models.GuardReport) -> dict[str, Any]:
         self._reports = dict(list(self._recent_guard_reports().items())[:TRACKED_GUARDS_MAX])
         self._answered = {*self._answered, request.name} & self._reports.keys()
         self._reports[request.name] = trio.current_time(), request
@@ -119,18 +207,18 @@ class GuardOperations:
         failures: dict[str, list[str]] = {}
         for each in choice.failures:
             failures.setdefault(each.address, []).append(each.task)
-        return replies.GuardViewData(
+        return GuardViewData(
             source=choice.address,
             reach=reach.state,
             reached_by=list(reach.members_reaching_source),
             **describe_obstacle(self._why_failover_is_impossible()),
-            promotion=views.describe_promotion(last) if last.id else None,
+            promotion=describe_promotion(last) if last.id else None,
             seconds_since_failover=max(0, int(self.clock()) - failed_over_at) if failed_over_at else None,
             # During maintenance, list no former sources to turn into replicas.
             awaiting_rejoin=[] if is_paused else list_former_sources_to_rejoin(choice),
             is_guarded=choice.is_guarded,
             tls_source=get_tls_source(self.relay.state.source, self.relay.state.source_config),
-            schedule=views.describe_scheduled_events(choice),
+            schedule=describe_scheduled_events(choice),
             guards=self.list_guards(),
             review_revision=choice.review.revision,
             instances=self.instances.describe_database_servers(),
@@ -170,7 +258,7 @@ class GuardOperations:
         role=AdminApiRole.OPERATE,
         summary="Record whether a guard should be running, and the source's scheduled events",
     )
-    async def expect(self, request: schema.ExpectGuard) -> str:
+    async def expect(self, request: ExpectGuard) -> str:
         def change(choice: SourceChoice) -> None:
             choice.is_guarded = request.is_guarded
             # Keep the saved events when the last guard leaves. After a restart of the whole site, nothing else tells
@@ -191,7 +279,7 @@ class GuardOperations:
         description="Automatic failover is suspended until the relay has verified that "
         "semi-sync protects all commits again.",
     )
-    async def note_unsafe(self, request: schema.UnsafeCommits) -> str:
+    async def note_unsafe(self, request: UnsafeCommits) -> str:
         def change(choice: SourceChoice) -> None:
             if choice.address != request.source:
                 raise ConflictError(f"the source is {choice.address}, not {request.source}")
@@ -201,7 +289,7 @@ class GuardOperations:
         await self.records.update_source_choice(change)
         return ""
 
-    def failover_readiness(self) -> tuple[replies.FailoverReadinessData, FailoverObstacle | None]:
+    def failover_readiness(self) -> tuple[FailoverReadinessData, FailoverObstacle | None]:
         """Report whether automatic failover would replace the source if it died now, and the obstacle if not."""
         choice = self.relay.state.choice or SourceChoice()
         reports = [report for _, report in self._recent_guard_reports().values()]
@@ -234,7 +322,7 @@ class GuardOperations:
             each.obstacle_kind == FailoverObstacleKind.SAFETY_UNKNOWN and each.obstacle_seconds for each in reports
         )
 
-    def refuse_outdated_switch(self, request: schema.Failover) -> None:
+    def refuse_outdated_switch(self, request: Failover) -> None:
         """Raise SourceRefusedError if a guard may have sent this request before an outage of the relay."""
         record = (self.relay.state.choice or SourceChoice()).promotion
         if not (record.by_guard and record.id == request.promotion and record.state == PROMOTION_BEGUN):
@@ -296,7 +384,7 @@ class GuardOperations:
         is_same = facts is not None and entry.identity in {"", facts.uuid}
         return "read-only" if facts is not None and is_same and not facts.is_writable else ""
 
-    def _recent_guard_reports(self) -> dict[str, tuple[float, schema.GuardReport]]:
+    def _recent_guard_reports(self) -> dict[str, tuple[float, models.GuardReport]]:
         since = trio.current_time() - GUARD_REPORT_EXPIRY_SECONDS
         return {name: each for name, each in self._reports.items() if each[0] > since}
 

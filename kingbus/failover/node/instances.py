@@ -2,18 +2,20 @@
 tracks for failover.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, fields, replace
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import trio
+from pydantic import Field
 
-from kingbus.admin.api import replies, schema
+from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError
+from kingbus.admin.api.schema import OfChannel
+from kingbus.admin.channels.models import CandidateData, ChangeApprovals, CompareCandidates, InstanceData
 from kingbus.admin.channels.source_switch import SourceFailover, copy_with_addresses, next_failover_address
 from kingbus.admin.channels.stored_source import StoredSourceSettings, require_chosen_source
-from kingbus.admin.common import views
 from kingbus.admin.common.operation import ForwardedLeaderOperation, LeaderRoute, LostReplyRetryRule
 from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
 from kingbus.base.pb.command_pb2 import Command, ServerRecord, SourceChoice, SourceConfig
@@ -24,9 +26,10 @@ from kingbus.base.texts import (
     format_instance_verify_command,
 )
 from kingbus.failover.fitness import PromotionObstacleKind
-from kingbus.failover.node import filtered_replicas
+from kingbus.failover.node import filtered_replicas, models
 from kingbus.failover.node.approvals import CHANGE_APPROVALS_PATH
 from kingbus.failover.node.instance_watch import DatabaseServerMonitor
+from kingbus.failover.node.models import NameServer
 from kingbus.failover.node.promotion_record import build_promotion_in_progress_error
 from kingbus.failover.node.suspect_advice import REBUILD_FROM_DUMP
 from kingbus.mysql.servers.group import candidate_source_addresses
@@ -56,6 +59,31 @@ CANDIDATES_PATH: Final = "/binlog/syncer/candidates"
 FILTERED_REPLICA_PATH: Final = "/internal/source/filtered"
 
 
+class ListInstances(OfChannel):
+    """A request to the Raft leader to list the database servers that the cluster tracks for failover.
+
+    With `compare`, the leader first logs in to every server to compare its transactions with the relay's.
+    """
+
+    compare: bool = True
+
+
+class Maintenance(OfChannel):
+    """A request to suspend automatic failover and repairs for `seconds`, at most 30 days. The value 0 ends the
+    maintenance.
+    """
+
+    seconds: Annotated[int, Field(ge=0, le=30 * 86400)]
+
+
+class FilteredReplica(NameServer):
+    """A report from one node to the Raft leader that a replica has connected as a user who is limited by `--tables`.
+    Such a replica has incomplete data and must not become the source.
+    """
+
+    user: Annotated[str, Field(min_length=1)]
+
+
 @dataclass(eq=False, kw_only=True)
 class DatabaseServerOperations:
     """The admin operations that list, edit and compare the database servers (source and replicas) that are recorded for
@@ -72,7 +100,7 @@ class DatabaseServerOperations:
     note_made_writable: Callable[[str], None]
     clock: Callable[[], float]
 
-    def describe_database_servers(self) -> list[replies.InstanceData]:
+    def describe_database_servers(self) -> list[InstanceData]:
         """List the database servers that are tracked for failover, each with the latest assessment of whether it could
         be promoted to source.
         """
@@ -97,7 +125,7 @@ class DatabaseServerOperations:
         ]
 
     @ForwardedLeaderOperation("GET", INSTANCES_PATH)
-    async def listed(self, request: schema.ListInstances) -> list[dict[str, Any]]:
+    async def listed(self, request: ListInstances) -> list[dict[str, Any]]:
         if request.compare:
             await self.watch.compare_all_server_histories()
         return [each.model_dump() for each in self.describe_database_servers()]
@@ -112,7 +140,7 @@ class DatabaseServerOperations:
         "only after an administrator has approved the address.",
         dials=("address",),
     )
-    async def edit(self, request: schema.EditInstance) -> str:
+    async def edit(self, request: models.EditInstance) -> str:
         changes = request.model_dump(exclude_none=True, exclude={"channel", "if_role", "inherits"})
 
         def change(choice: SourceChoice) -> None:
@@ -157,11 +185,11 @@ class DatabaseServerOperations:
         description="Any server that answers at the address can obtain the guard's "
         "password, unless the guard verifies TLS certificates.",
     )
-    async def approve(self, request: schema.ApproveInstance) -> str:
-        return await self.change_approvals(schema.ChangeApprovals(add=[request.address]))
+    async def approve(self, request: models.ApproveInstance) -> str:
+        return await self.change_approvals(ChangeApprovals(add=[request.address]))
 
     @ForwardedLeaderOperation("PUT", CHANGE_APPROVALS_PATH)
-    async def change_approvals(self, request: schema.ChangeApprovals) -> str:
+    async def change_approvals(self, request: ChangeApprovals) -> str:
         """Add or remove addresses in the list of database servers to which automatic failover may log in."""
 
         def change(choice: SourceChoice) -> None:
@@ -202,7 +230,7 @@ class DatabaseServerOperations:
         role=AdminApiRole.OPERATE,
         summary="Record that a former source is a replica again",
     )
-    async def note_rejoined(self, request: schema.NameServer) -> str:
+    async def note_rejoined(self, request: models.NameServer) -> str:
         identity = request.server_uuid.lower()
         if self.records.is_source_chosen:
             await self.records.update_source_choice(
@@ -217,7 +245,7 @@ class DatabaseServerOperations:
         summary="Suspend automatic failover and repairs for a maintenance period",
         description="Returns the time at which the maintenance period ends.",
     )
-    async def maintain(self, request: schema.Maintenance) -> str:
+    async def maintain(self, request: Maintenance) -> str:
         until = int(self.clock()) + request.seconds if request.seconds else 0
 
         def change(choice: SourceChoice) -> None:
@@ -233,7 +261,7 @@ class DatabaseServerOperations:
         return schema.time_text(until) or ""
 
     @ForwardedLeaderOperation("GET", CANDIDATES_PATH)
-    async def candidates(self, request: schema.CompareCandidates) -> list[dict[str, Any]]:
+    async def candidates(self, request: CompareCandidates) -> list[dict[str, Any]]:
         """Compare each potential failover target's transactions with the relay's, and return the servers with the best
         target first. Raises ConflictError if the source does not use GTIDs.
         """
@@ -266,7 +294,7 @@ class DatabaseServerOperations:
         advised = [add_channel_option_to_hint(each, self.stored.channel_name()) for each in found]
         rows = await trio.to_thread.run_sync(
             lambda: [
-                views.describe_failover_candidate(each, stored=stored.addresses, following=following).model_dump()
+                describe_failover_candidate(each, stored=stored.addresses, following=following).model_dump()
                 | {"suspect": _row_loss_blocking_promotion(choice, each)}
                 for each in advised
             ]
@@ -305,7 +333,7 @@ class DatabaseServerOperations:
     @LeaderRoute(
         "DELETE", CANDIDATES_PATH, role=AdminApiRole.OPERATE, summary="Stop asking a candidate or a former source"
     )
-    async def forget_candidate(self, request: schema.ForgetCandidate) -> str:
+    async def forget_candidate(self, request: models.ForgetCandidate) -> str:
         """Remove an address from the servers that may become the replication source. If the server was the source
         earlier, the record of that fact is kept. Raises ConflictError for the current source.
         """
@@ -333,13 +361,13 @@ class DatabaseServerOperations:
         summary="Forget an instance",
         retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
-    async def remove_instance(self, request: schema.NameInstance) -> str:
+    async def remove_instance(self, request: models.NameInstance) -> str:
         if all(each.address != request.address for each in self.records.list_recorded_servers()):
             raise _server_not_recorded_error(request.address)
-        return await self.forget_candidate(schema.ForgetCandidate(mysql_addr=request.address))
+        return await self.forget_candidate(models.ForgetCandidate(mysql_addr=request.address))
 
     @ForwardedLeaderOperation("PUT", FILTERED_REPLICA_PATH)
-    async def note_filtered(self, request: schema.FilteredReplica) -> str:
+    async def note_filtered(self, request: FilteredReplica) -> str:
         """Record that a replica receives only some tables and so must not become the source. This happens before the
         replica is sent its first filtered event.
         """
@@ -384,7 +412,7 @@ def _build_instance_reply(
     unknown_to_proxies: int,
     is_managed: bool,
     is_by_position: bool,
-) -> replies.InstanceData:
+) -> InstanceData:
     reason, hint = found.reason, found.hint
     if entry.role == ROLE_SOURCE:
         reason = "it is the source"
@@ -408,7 +436,7 @@ def _build_instance_reply(
         hint = "no guard has checked this server yet; if no guard runs, start one: kingbus source guard --as USER"
     recorded = {each.name: getattr(entry, each.name) for each in fields(entry)}
     recorded["suspect"] = entry.suspect or None
-    return replies.InstanceData(
+    return InstanceData(
         **recorded,
         lacks=entry.suspect,
         suspect_number=record.suspect_number,
@@ -437,10 +465,45 @@ def add_unchecked_replica_rows(rows: list[dict[str, Any]], replicas: list[str], 
     """
     listed = {each["mysql_addr"] for each in rows}
     others = [
-        views.describe_failover_candidate(
+        describe_failover_candidate(
             add_channel_option_to_hint(assess_unverified_address(each), channel), stored=(), following=""
         ).model_dump()
         for each in replicas
         if each not in listed
     ]
     return sorted([*rows, *others], key=lambda each: each["verdict"] in {"unfit", "unreachable"})
+
+
+_SHOWN_GTID_SET_CHARACTERS_MAX = 4000
+"""The longest GTID set text that is shown for a failover candidate, because a few hundred such sets must fit into a
+reply of 1 MiB.
+"""
+
+
+def describe_failover_candidate(found: PromotionAssessment, *, stored: Sequence[str], following: str) -> CandidateData:
+    """Build the admin API's assessment of a database server as a failover target.
+
+    `stored` lists the configured source addresses, and `following` is the address that a failover would choose by
+    default.
+    """
+    sets = [str(found.missing_set), str(found.extra_gtids)]
+    missing, extra = (text if len(text) <= _SHOWN_GTID_SET_CHARACTERS_MAX else None for text in sets)
+    return CandidateData(
+        mysql_addr=found.address,
+        verdict=found.verdict,
+        code=found.code,
+        reason=found.reason,
+        hint=found.hint,
+        version=found.version or None,
+        server_uuid=found.server_uuid or None,
+        relay_account=found.relay_account or None,
+        is_stored=found.address in stored,
+        is_replica=found.is_replica,
+        is_next=found.address == following,
+        missing_gtid_set=missing,
+        missing_transactions=found.missing,
+        extra_gtid_set=extra,
+        extra_transactions=found.extra_gtids.count(),
+        redefined_columns=found.redefined_columns,
+        seconds_behind=found.seconds_behind,
+    )

@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.admin.api import schema
 from kingbus.base.pb.command_pb2 import Promotion
+from kingbus.failover.node import models
 from kingbus.failover.node.reach import SourceReachability
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.receiver import BinlogReceiver
@@ -62,21 +62,21 @@ class PromotionObservations:
         self._relay = relay
         self._receiver = receiver
         self._promotions: deque[ObservedPromotion] = deque(maxlen=REMEMBERED_PROMOTIONS_MAX)
-        self._explanations: deque[tuple[float, schema.ExplainChoice]] = deque(maxlen=REMEMBERED_PROMOTIONS_MAX)
+        self._explanations: deque[tuple[float, models.ExplainChoice]] = deque(maxlen=REMEMBERED_PROMOTIONS_MAX)
         self._heard = "", 0.0
         """The source server's address, and the Unix time at which the relay is last known to have received an event or
         heartbeat from it.
         """
-        self._rewinds: deque[tuple[float, schema.Rewound]] = deque(maxlen=REMEMBERED_PROMOTIONS_MAX)
+        self._rewinds: deque[tuple[float, models.Rewound]] = deque(maxlen=REMEMBERED_PROMOTIONS_MAX)
 
-    def remember_undo_report(self, report: schema.Rewound) -> None:
+    def remember_undo_report(self, report: models.Rewound) -> None:
         """Remember a report from `kingbus source rejoin --rewind`, which undid transactions on a former source, so that
         the event journal can record it.
         """
         self._rewinds.append((self._clock(), report))
 
     @property
-    def recent_undo_reports(self) -> list[schema.Rewound]:
+    def recent_undo_reports(self) -> list[models.Rewound]:
         """The recent reports of transactions that were undone on a former source, for the event journal. Old reports
         are omitted, or else the journal would record them a second time after its first entry has expired.
         """
@@ -106,7 +106,7 @@ class PromotionObservations:
         elif is_lost and not found.source_loss_reason:
             found.source_loss_reason = "it does not answer the operator's command"
 
-    def record_promotion_timing(self, record: Promotion, request: schema.AdvancePromotion) -> None:
+    def record_promotion_timing(self, record: Promotion, request: models.AdvancePromotion) -> None:
         """Remember when a promotion made the old source read-only, or when the promotion ended, so that the event
         journal can report how long writes paused.
 
@@ -124,7 +124,7 @@ class PromotionObservations:
             if request.state in {PROMOTION_DONE, PROMOTION_CALLED_OFF}:
                 found.ended_at = found.ended_at or self._clock()
 
-    def record_candidate_explanation(self, request: schema.ExplainChoice) -> None:
+    def record_candidate_explanation(self, request: models.ExplainChoice) -> None:
         """Store the guard's explanation of why it chose a replica as the new source, for the event journal. The
         explanation may arrive before or after the promotion begins.
         """

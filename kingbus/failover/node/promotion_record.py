@@ -6,12 +6,12 @@ writes to the Raft log.
 
 from typing import Final
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.codes import OTHER_PROMOTION
 from kingbus.admin.api.errors import ConflictError
 from kingbus.base.pb.command_pb2 import FencedServer, Promotion, Schedule, ScheduledEvent, SourceChoice, SourceConfig
 from kingbus.base.texts import format_promotion_command
 from kingbus.failover.fitness import PromotionObstacleKind, list_recorded_promotion_obstacles
+from kingbus.failover.node import models
 from kingbus.relay.source.monitor.safety import explain_no_automatic_failover
 from kingbus.relay.state.contents import copy_protobuf_message
 from kingbus.relay.state.failover_obstacles import PAUSE_OBSTACLE
@@ -46,12 +46,12 @@ def build_promotion_in_progress_error(record: Promotion) -> ConflictError:
     )
 
 
-def event_schedule_to_record(given: schema.Schedule) -> Schedule:
+def event_schedule_to_record(given: models.Schedule) -> Schedule:
     events = [ScheduledEvent(database=each.database, name=each.name) for each in given.events]
     return Schedule(is_on=given.is_on, events=events)
 
 
-def needs_source_probe(choice: SourceChoice | None, request: schema.BeginPromotion) -> bool:
+def needs_source_probe(choice: SourceChoice | None, request: models.BeginPromotion) -> bool:
     """Return whether the nodes must first check that the current source is dead before a replica's promotion may begin.
     That is required for automatic failover, and to replace another replica's unfinished promotion.
     """
@@ -64,7 +64,7 @@ def needs_source_probe(choice: SourceChoice | None, request: schema.BeginPromoti
 
 
 def begin_promotion(
-    choice: SourceChoice, config: SourceConfig | None, request: schema.BeginPromotion, *, is_lost: bool, now: float
+    choice: SourceChoice, config: SourceConfig | None, request: models.BeginPromotion, *, is_lost: bool, now: float
 ) -> None:
     """Record in `choice` that a replica's promotion to source has begun, or resume the unfinished promotion of the same
     replica. Raises ConflictError if the promotion is not allowed.
@@ -115,7 +115,7 @@ def begin_promotion(
     choice.promotion.is_cut_off |= choice.is_safe and (is_lost or request.is_lost)
 
 
-def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: float) -> None:
+def advance(choice: SourceChoice, request: models.AdvancePromotion, *, now: float) -> None:
     """Move the promotion of a replica to the state in `request`, such as `switched` or `done`, by editing
     `choice.promotion`. Raises ConflictError if the promotion's id differs or the transition is not allowed.
     """
@@ -160,7 +160,7 @@ def advance(choice: SourceChoice, request: schema.AdvancePromotion, *, now: floa
             record.schedule.CopyFrom(event_schedule_to_record(request.schedule))
 
 
-def _check_candidate_data_complete(choice: SourceChoice, request: schema.BeginPromotion) -> None:
+def _check_candidate_data_complete(choice: SourceChoice, request: models.BeginPromotion) -> None:
     """Raise ConflictError if the replica that is to be promoted may lack rows despite a complete GTID set, for example
     because it crashed or replicated only some tables.
     """

@@ -10,16 +10,16 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from kingbus.admin.api import replies, schema
+from kingbus.admin.api import schema
 from kingbus.admin.api.errors import no_leader
+from kingbus.admin.channels.models import PromotionData, describe_promotion
 from kingbus.admin.channels.stored_source import require_chosen_source
-from kingbus.admin.common import views
 from kingbus.admin.common.operation import ForwardedLeaderOperation, LeaderRoute
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import Promotion, SourceChoice
 from kingbus.cluster.node.clocks import read_voters_time
 from kingbus.cluster.node.raft_driver import RaftDriver
-from kingbus.failover.node import promotion_record
+from kingbus.failover.node import models, promotion_record
 from kingbus.failover.node.promotion_evidence import PromotionObservations
 from kingbus.failover.node.proxies.locations import locate_servers, offer_to_members
 from kingbus.failover.node.reach import SourceReachability, SourceReachabilityMonitor
@@ -69,9 +69,9 @@ class PromotionOperations:
         summary="Begin a promotion",
         description="Refused if the current source is no longer the server named in `replaces`, or if another replica "
         "is being promoted. An unfinished promotion of the same replica is returned instead of a new one.",
-        reply_data_type=replies.PromotionData,
+        reply_data_type=PromotionData,
     )
-    async def begin(self, request: schema.BeginPromotion) -> dict[str, Any]:
+    async def begin(self, request: models.BeginPromotion) -> dict[str, Any]:
         require_chosen_source(self.receiver.records, "a promotion")
         reach = None
         if promotion_record.needs_source_probe(self.relay.state.choice, request):
@@ -89,9 +89,9 @@ class PromotionOperations:
 
         stored = await self.receiver.records.update_source_choice(change)
         self.evidence.record_promotion_start(stored.promotion, reach, is_lost=request.is_lost)
-        return views.describe_promotion(stored.promotion).model_dump()
+        return describe_promotion(stored.promotion).model_dump()
 
-    def _may_abandon_promotion(self, present: Promotion, request: schema.BeginPromotion) -> bool:
+    def _may_abandon_promotion(self, present: Promotion, request: models.BeginPromotion) -> bool:
         """Return whether a new promotion may replace an earlier one in which the relay switched to a replica that was
         never made writable.
 
@@ -112,9 +112,9 @@ class PromotionOperations:
         summary="Record a step of a promotion",
         description="Once a promotion is `switched`, meaning that the relay replicates from "
         "the new source, it can no longer be called off.",
-        reply_data_type=replies.PromotionData,
+        reply_data_type=PromotionData,
     )
-    async def advance(self, request: schema.AdvancePromotion) -> dict[str, Any]:
+    async def advance(self, request: models.AdvancePromotion) -> dict[str, Any]:
         require_chosen_source(self.receiver.records, "a promotion")
 
         def change(choice: SourceChoice) -> None:
@@ -127,7 +127,7 @@ class PromotionOperations:
         if request.state == PROMOTION_DONE:
             self.receiver.note_made_writable(stored.address)
         self.evidence.record_promotion_timing(stored.promotion, request)
-        return views.describe_promotion(stored.promotion).model_dump()
+        return describe_promotion(stored.promotion).model_dump()
 
     @LeaderRoute(
         "POST",
@@ -138,7 +138,7 @@ class PromotionOperations:
         description="The event journal shows these reasons if the guard then begins to promote that replica.",
         is_read_only_post=True,
     )
-    async def explain(self, request: schema.ExplainChoice) -> str:
+    async def explain(self, request: models.ExplainChoice) -> str:
         self.evidence.record_candidate_explanation(request)
         return ""
 
@@ -149,7 +149,7 @@ class PromotionOperations:
         role=AdminApiRole.OPERATE,
         summary="Record in the event journal that transactions were undone on a former source",
     )
-    async def note_rewound(self, request: schema.Rewound) -> str:
+    async def note_rewound(self, request: models.Rewound) -> str:
         self.evidence.remember_undo_report(request)
         return ""
 

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kingbus.admin.api.replies import FailoverReadinessData
-from kingbus.admin.api.schema import GuardReport
+from kingbus.admin.channels.models import FailoverReadinessData
+from kingbus.failover.node.models import GuardReport
 from kingbus.relay.state.failover_obstacles import (
     NO_GTIDS_OBSTACLE,
     FailoverObstacle,

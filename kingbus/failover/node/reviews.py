@@ -4,15 +4,20 @@ Nodes have no administrative account. So commands and guards examine the source,
 """
 
 from collections.abc import Callable, Iterator
-from typing import Any, Final
+from typing import Annotated, Any, Final, Literal
 
-from kingbus.admin.api import replies, schema
+from pydantic import Field
+
+from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError
+from kingbus.admin.api.schema import Body, Data, OfChannel
 from kingbus.admin.channels.stored_source import require_chosen_source
 from kingbus.admin.common.operation import LeaderRoute
-from kingbus.base.pb.command_pb2 import Leftover, SourceChoice
+from kingbus.base.pb import command_pb2
+from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.base.problems import Problem, ProblemCode
 from kingbus.base.texts import escape_to_one_line, format_source_rejoin_command
+from kingbus.failover.node.models import EVENTS_MAX
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.records import SourceChoiceStore
@@ -24,6 +29,64 @@ _CODES: Final = {
     leftovers.SETTINGS: ProblemCode.PROMOTION_SETTINGS,
     leftovers.ACCOUNTS: ProblemCode.PROMOTION_ACCOUNTS,
 }
+
+
+class Leftover(Body):
+    """Something that the applications had at a former source, and miss at the present one."""
+
+    kind: Literal["events", "settings", "accounts"]
+    former: Annotated[str, Field(max_length=300)]
+    text: Annotated[str, Field(max_length=50_000)]
+    remedy: Annotated[str, Field(max_length=50_000)]
+    names: Annotated[list[Annotated[str, Field(max_length=4000)]], Field(max_length=EVENTS_MAX)]
+    is_former_erased: bool = False
+
+
+class StoreReview(OfChannel):
+    """The result of examining the source `identity`. The fields are those of the record that was read at `revision`."""
+
+    revision: Annotated[int, Field(ge=0, lt=1 << 62)]
+    identity: Annotated[str, Field(min_length=1, max_length=300)]
+    reading: Annotated[str, Field(max_length=100_000)] = ""
+    unread: Annotated[str, Field(max_length=300)] = ""
+    leftovers: Annotated[list[Leftover], Field(max_length=3)] = []  # noqa: RUF012
+
+
+class AcceptLeftover(OfChannel):
+    """A request to stop reporting one kind of what promotions have left undone."""
+
+    kind: Literal["commits", "events", "settings", "accounts"]
+
+
+class LeftoverData(Data):
+    """The `commits`, `events`, `settings` or `accounts` that the applications had at `former`, and may miss now."""
+
+    kind: str
+    former: str
+    text: str
+    remedy: str
+    names: list[str]
+    is_former_erased: bool
+
+
+class ReviewData(Data):
+    """What promotions have left undone.
+
+    `identity` names the source that was examined last. `reading` has its settings, or while they differ those of the
+    former source. `unread` is a former source with which it has yet to be compared, and `unread_identity` that
+    server's identity.
+    """
+
+    source: str
+    source_identity: str
+    is_guarded: bool
+    can_store: bool
+    revision: int
+    identity: str
+    reading: str
+    unread: str
+    unread_identity: str
+    leftovers: list[LeftoverData]
 
 
 class ReviewOperations:
@@ -41,7 +104,7 @@ class ReviewOperations:
         name="read_review",
         role=AdminApiRole.OPERATE,
         summary="Show what promotions have left undone",
-        reply_data_type=replies.ReviewData,
+        reply_data_type=ReviewData,
         is_read_only_post=True,
         body_is_optional=True,
     )
@@ -49,7 +112,7 @@ class ReviewOperations:
         del request
         choice = self._relay.state.choice or SourceChoice()
         review = choice.review
-        return replies.ReviewData(
+        return ReviewData(
             source=choice.address,
             source_identity=choice.server_uuid,
             is_guarded=choice.is_guarded,
@@ -60,7 +123,7 @@ class ReviewOperations:
             unread=review.unread,
             unread_identity=next((old.server_uuid for old in choice.retired if old.address == review.unread), ""),
             leftovers=[
-                replies.LeftoverData(
+                LeftoverData(
                     kind=each.kind,
                     former=each.former,
                     text=each.text,
@@ -80,13 +143,13 @@ class ReviewOperations:
         summary="Record how the source differs from what the applications had",
         description="Refused if the source or the record has changed since `revision` was read.",
     )
-    async def store(self, request: schema.StoreReview) -> str:
+    async def store(self, request: StoreReview) -> str:
         def change(choice: SourceChoice) -> None:
             review = choice.review
             if (request.revision, request.identity) != (review.revision, choice.server_uuid):
                 raise ConflictError("the source or its review has changed meanwhile", hint="kingbus source review")
             kept = [each for each in review.leftovers if each.kind == leftovers.COMMITS]
-            found = [*kept, *(Leftover(**each.model_dump()) for each in request.leftovers)]
+            found = [*kept, *(command_pb2.Leftover(**each.model_dump()) for each in request.leftovers)]
             review.CopyFrom(
                 type(review)(
                     revision=review.revision + 1,
@@ -107,7 +170,7 @@ class ReviewOperations:
         role=AdminApiRole.OPERATE,
         summary="Accept something that a promotion has left undone",
     )
-    async def accept(self, request: schema.AcceptLeftover) -> str:
+    async def accept(self, request: AcceptLeftover) -> str:
         if self._records.is_source_chosen:
             await self._update(lambda choice: leftovers.accept(choice, request.kind))
         return ""

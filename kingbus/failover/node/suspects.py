@@ -7,12 +7,13 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Annotated, Any, Final, Literal
 
 import trio
+from pydantic import Field
 
-from kingbus.admin.api import replies, schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError
+from kingbus.admin.api.schema import Data, HostPort, OfChannel
 from kingbus.admin.channels.ahead_readers import AheadReaderOperations
 from kingbus.admin.channels.stored_source import StoredSourceSettings
 from kingbus.admin.common.operation import LeaderRoute, LostReplyRetryRule
@@ -21,7 +22,8 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.base.texts import escape_and_truncate
 from kingbus.failover.fitness import channel_connects_to
-from kingbus.failover.node import filtered_replicas
+from kingbus.failover.node import filtered_replicas, models
+from kingbus.failover.node.models import ReasonText, ServerIdentity
 from kingbus.mysql.servers.facts import ServerDurabilityReport
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.sighting import add_crash_evidence_from_binlogs, read_row_loss_risk_factors
@@ -42,6 +44,62 @@ from kingbus.relay.state.suspects import (
 )
 
 SERVER_OBSERVE_SECONDS_MAX: Final = 3.0
+_SettingsText = Annotated[str, Field(max_length=255)]
+
+
+class ServerSighting(OfChannel):
+    """A client's report of a database server's start time and settings, from which the leader decides whether the
+    server may have lost rows.
+
+    `lax_flushing` lists the settings with which a crash loses rows, and `omissions` lists the settings with which
+    replication skips rows. `binlog` is the server's newest binlog file. `shutdown` says how the server has shut down
+    since its recorded start. With `last-orderly`, `orderly_shutdowns` counts the latest clean shutdowns. `apply_error`
+    is the number of an error that has stopped the applier and proves that the server's data differs.
+    """
+
+    address: HostPort
+    identity: ServerIdentity
+    started: Annotated[int, Field(ge=0, lt=1 << 63)]
+    lax_flushing: _SettingsText = ""
+    omissions: _SettingsText | None = None
+    binlog: _SettingsText = ""
+    shutdown: Literal["orderly", "last-orderly", "crash", "unproven"] | None = None
+    orderly_shutdowns: Annotated[int, Field(ge=0, lt=1 << 31)] = 0
+    apply_error: Annotated[int, Field(ge=0, lt=1 << 31)] = 0
+
+
+class RecordVerification(OfChannel):
+    """The result of `kingbus instance verify`, which compared the rows of the database server `identity` with those of
+    the server `against`.
+
+    `suspect_number` is the server's count of possible data losses before the comparison, so that a loss in the meantime
+    is noticed. `is_complete` is true if every table was compared.
+    """
+
+    identity: ServerIdentity
+    against: ServerIdentity
+    suspect_number: Annotated[int, Field(ge=0, lt=1 << 63)] = 0
+    difference: ReasonText = ""
+    is_complete: bool = False
+
+
+class SightingData(Data):
+    """The leader's reply after a client has reported a database server's start time and flush settings. `suspect` says
+    why the server's rows may differ from the source's, or is empty.
+
+    The leader may need more facts to rule out a crash. If `wants_binlog` is true, repeat the report with the server's
+    newest binlog file in `binlog`. Unless `shutdown_since` is null, also send `shutdown`, which says how the server has
+    shut down since that binlog file.
+    """
+
+    suspect: str
+    suspect_number: int
+    is_stored: bool
+    """Whether the reported start time and flush settings were saved in the Raft log. This is false while any node runs
+    a kingbus version that cannot store them.
+    """
+    wants_binlog: bool
+    shutdown_since: str | None
 
 
 class PossibleRowLossOperations:
@@ -113,7 +171,7 @@ class PossibleRowLossOperations:
             await self._record_server_observation(sighting)
             self.apply_errors[login.address] = error
 
-    def _build_observation_reply(self, sighting: ServerDurabilityReport) -> replies.SightingData:
+    def _build_observation_reply(self, sighting: ServerDurabilityReport) -> SightingData:
         """Build the reply to a report of a database server's start time and settings. The reply says why the server may
         have lost rows, if at all, and whether details from its binary log are needed to rule out a crash.
         """
@@ -122,7 +180,7 @@ class PossibleRowLossOperations:
         since = record.binlog if suspects.needs_check_for_crash(record, sighting) else None
         is_noted = record.binlog and record.started == sighting.started
         is_wanted = since is not None or bool(sighting.lax_flushing and not is_noted)
-        return replies.SightingData(
+        return SightingData(
             suspect=describe_data_loss_risk(choice, sighting.identity),
             suspect_number=record.suspect_number,
             is_stored=self._records.is_source_chosen,
@@ -147,9 +205,9 @@ class PossibleRowLossOperations:
         summary="Report a database server's start time, flush settings and replication filters",
         description="If the report shows that the server may have lost rows, the leader "
         "marks it as suspect, which blocks its promotion.",
-        reply_data_type=replies.SightingData,
+        reply_data_type=SightingData,
     )
-    async def note_sighting(self, request: schema.ServerSighting) -> dict[str, Any]:
+    async def note_sighting(self, request: ServerSighting) -> dict[str, Any]:
         sighting = ServerDurabilityReport(**request.model_dump(exclude={"channel"}))
         await self._record_server_observation(sighting)
         return self._build_observation_reply(sighting).model_dump()
@@ -162,7 +220,7 @@ class PossibleRowLossOperations:
         summary="Record the result of comparing the rows of two database servers",
         description="Returns a sentence for the operator about what the comparison changed in the servers' records.",
     )
-    async def note_verification(self, request: schema.RecordVerification) -> str:
+    async def note_verification(self, request: RecordVerification) -> str:
         self._require_row_loss_tracking()
         source = self._current_source_choice().server_uuid
         if source in {request.identity, request.against} and self.has_lost_transactions(source):
@@ -193,7 +251,7 @@ class PossibleRowLossOperations:
         "`kingbus instance verify HOST:PORT --as USER` for that.",
         retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
-    async def note_reseeded(self, request: schema.NameServer) -> str:
+    async def note_reseeded(self, request: models.NameServer) -> str:
         identity = request.server_uuid.lower()
         # A node may refuse a diverged replica a moment before the regular review marks it.
         await self._ahead.review()

@@ -1,6 +1,6 @@
 """Predicts what happens if a point-in-time recovery applies the changes of only some tables."""
 
-from kingbus.admin.api.replies import Data
+from kingbus.admin.api.schema import Data
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.mysql.binlog.gtid import GtidSet, format_gtid_set

@@ -13,8 +13,8 @@ from typing import Annotated, Final
 import trio
 from fastapi.responses import Response
 
-from kingbus.admin.api import replies
 from kingbus.admin.api.errors import UnavailableError, body_of
+from kingbus.admin.api.schema import Failure
 from kingbus.admin.common.operation import ChannelName, QueryParameter, Route
 from kingbus.admin.http.access import AsgiSend
 from kingbus.admin.http.long_reply import StreamedReply
@@ -73,7 +73,7 @@ class BinlogSearchRoutes:
         f"{', '.join(f'`{code}`' for code in SearchWarningCode)}. The last line repeats the `connection` filter.",
         extra_openapi_responses={
             200: {"content": {NDJSON_MEDIA_TYPE: {}}},
-            **{status: {"model": replies.Failure} for status in (400, 404, 409, 503)},
+            **{status: {"model": Failure} for status in (400, 404, 409, 503)},
         },
     )
     def find(

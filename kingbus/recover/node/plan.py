@@ -12,8 +12,7 @@ from typing import Annotated, Final, Self
 from pydantic import Field, StrictBool, model_validator
 
 from kingbus.admin.api.errors import BadRequestError
-from kingbus.admin.api.replies import Data
-from kingbus.admin.api.schema import GTID_SET_CHARACTERS_MAX, OfChannel, Tables, time_text
+from kingbus.admin.api.schema import GTID_SET_CHARACTERS_MAX, Data, OfChannel, Tables, time_text
 from kingbus.admin.channels.channel import Channel
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.inputs.table_patterns import TablePatterns

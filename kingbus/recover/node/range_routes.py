@@ -13,8 +13,8 @@ from typing import Annotated, Any, Final
 import trio
 from fastapi.responses import Response
 
-from kingbus.admin.api import replies
 from kingbus.admin.api.errors import BadRequestError, NotFoundError, UnavailableError, body_of
+from kingbus.admin.api.schema import Failure
 from kingbus.admin.common.operation import ChannelName, QueryParameter, Route
 from kingbus.admin.http.access import AsgiSend
 from kingbus.admin.http.long_reply import StreamedReply
@@ -36,7 +36,7 @@ _DATA_BYTES_PER_LINE: Final = 96 << 10
 _POSITION_RANGES_PATTERN: Final = re.compile(r"[0-9]{1,19}-[0-9]{1,19}(,[0-9]{1,19}-[0-9]{1,19})*")
 _OPENAPI_RESPONSES: Final[dict[int, dict[str, Any]]] = {
     200: {"content": {NDJSON_MEDIA_TYPE: {}}},
-    **{status: {"model": replies.Failure} for status in (400, 404, 503)},
+    **{status: {"model": Failure} for status in (400, 404, 503)},
 }
 
 _JsonLineSender = Callable[[Mapping[str, object]], Awaitable[None]]

@@ -14,14 +14,17 @@ import secrets
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from datetime import UTC
 from functools import lru_cache
-from typing import Final
+from typing import Annotated, Final, Self
 
 import trio
+from pydantic import AfterValidator, Field, StrictBool, StrictInt, model_validator
 
-from kingbus.admin.api import replies, schema
+from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError
 from kingbus.admin.api.member_requests import Forward, unpacked
+from kingbus.admin.api.schema import Body, OfChannel, Tables
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.source_status import SourceStatus
 from kingbus.admin.common.catch_up import catch_up
@@ -33,8 +36,11 @@ from kingbus.admin.common.operation import (
     Route,
 )
 from kingbus.admin.common.proposals import propose
+from kingbus.admin.status.models import LogEndData, RecoveryData
 from kingbus.admin.users.capture import enforce_table_patterns_size_limit
 from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.logins import USER_CHARACTERS_MAX
+from kingbus.base.inputs.times import parse_time as parse_moment
 from kingbus.base.inputs.units import parse_time
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import Command, User, UserChanges
@@ -44,6 +50,7 @@ from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB
 from kingbus.recover.node.plan import PlanRecovery, RecoveryPlanData, build_recovery_plan
 from kingbus.recover.plan.left_out import decode_gtids_from_request, format_gtids_as_list
+from kingbus.recover.plan.plan import SKIPPED_GTIDS_LISTED_MAX
 from kingbus.recover.search.question import transactions
 from kingbus.recover.search.stop_position import RecoveryEndAtTime, find_end_at_time, find_recovery_stop_position
 from kingbus.recover.search.whole_log import open_log_with_archive
@@ -72,6 +79,86 @@ RECOVERIES_PATH: Final = "/recoveries"
 STORE_RECOVERY_PATH: Final = "/internal/recoveries"
 
 _log = get_logger("admin")
+
+
+def _validate_single_gtid(value: str) -> str:
+    try:
+        transactions(value)
+    except KingbusError as error:
+        raise ValueError(str(error)) from None
+    return value
+
+
+def _validate_gtid_set(value: str) -> str:
+    try:
+        decode_gtids_from_request([value])
+    except KingbusError as error:
+        raise ValueError(str(error)) from None
+    return value
+
+
+class BeginRecovery(OfChannel):
+    """A request to begin a point-in-time recovery, in which a server restored from a backup replicates only up to a
+    chosen point.
+
+    That point is right `before` or `after` the transaction with this GTID, or the time `until` (UTC by default).
+    """
+
+    before: Annotated[str | None, AfterValidator(_validate_single_gtid)] = None
+    after: Annotated[str | None, AfterValidator(_validate_single_gtid)] = None
+    until: str | None = None
+    without: list[Annotated[str, AfterValidator(_validate_gtid_set)]] = Field(
+        default_factory=list, max_length=SKIPPED_GTIDS_LISTED_MAX
+    )
+    """The GTID sets of the transactions that this point-in-time recovery skips, such as an accidental DELETE."""
+    empties: StrictBool = False
+    """For MariaDB: whether the relay replaces the transactions listed in `without` by empty transactions, so that the
+    restored server skips their changes.
+    """
+    only: Tables | None = None
+    """The only tables whose changes the restored server receives, or null for all tables."""
+
+    @model_validator(mode="after")
+    def _check(self) -> Self:
+        if sum(each is not None for each in (self.before, self.after, self.until)) != 1:
+            raise ValueError("the recovery needs exactly one target: give one of before, after and until")
+        if self.until is not None:
+            _ = self.until_seconds
+        return self
+
+    @property
+    def until_seconds(self) -> float:
+        """The time `until` as Unix time. Raises ValueError if the text is not a time."""
+        try:
+            return parse_moment(self.until or "", zone=UTC).timestamp()
+        except KingbusError as error:
+            raise ValueError(f"until: {error}") from None
+
+
+class NameRecovery(Body):
+    """A request that identifies a running point-in-time recovery by its name."""
+
+    name: Annotated[str, Field(min_length=1, max_length=USER_CHARACTERS_MAX)]
+
+
+class RenewRecovery(NameRecovery):
+    """An internal request between nodes to postpone the expiry of a running point-in-time recovery to the Unix time
+    `expires`.
+    """
+
+    expires: Annotated[StrictInt, Field(gt=0)]
+
+
+class NewRecoveryData(RecoveryData):
+    """A newly created point-in-time recovery, with the password that the restored server uses to replicate. No later
+    reply shows the password again.
+
+    The fields `certain` and `received_until` are explained in the module `recovery.ends`.
+    """
+
+    password: str
+    certain: bool
+    received_until: str | None
 
 
 class RecoveryUserStore:
@@ -119,7 +206,7 @@ class RecoveryUserStore:
         return ""
 
     @ForwardedLeaderOperation("PUT", STORE_RECOVERY_PATH)
-    async def renew(self, request: schema.RenewRecovery) -> str:
+    async def renew(self, request: RenewRecovery) -> str:
         """Set the time at which a point-in-time recovery expires. Does nothing if the recovery was removed
         meanwhile.
         """
@@ -139,7 +226,7 @@ class RecoveryUserStore:
         description="The temporary user of the point-in-time recovery is dropped, and its connections are closed.",
         retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
-    async def remove(self, request: schema.NameRecovery) -> str:
+    async def remove(self, request: NameRecovery) -> str:
         async with self._lock:
             self._require_recovery_user(request.name)
             await self._propose_user_changes(UserChanges(dropped=[request.name]))
@@ -198,7 +285,7 @@ class RecoveryOperations:
         )
 
     @Route("GET", RECOVERIES_PATH, name="recoveries", role=AdminApiRole.READ, summary="The recoveries")
-    def all(self) -> list[replies.RecoveryData]:
+    def all(self) -> list[RecoveryData]:
         """List all current point-in-time recoveries, sorted by name."""
         return [self._describe_recovery(user) for user in iter_recovery_users(self.relays.state.users)]
 
@@ -212,7 +299,7 @@ class RecoveryOperations:
         "transactions, and never any later ones. The password is shown only once.",
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
     )
-    async def begin(self, request: schema.BeginRecovery) -> replies.NewRecoveryData:
+    async def begin(self, request: BeginRecovery) -> NewRecoveryData:
         """Begin a point-in-time recovery: find the requested transaction or time, and create a replication user for
         whom the binary log ends there.
         """
@@ -237,14 +324,14 @@ class RecoveryOperations:
         user.tables[:] = request.only or ()
         await self.forward("POST", STORE_RECOVERY_PATH, user)
         _log.info("recovery begun", name=name, file=end.file, position=end.position)
-        return replies.NewRecoveryData(
+        return NewRecoveryData(
             **dict(self._describe_recovery(user)),
             password=password,
             certain=found.is_log_complete,
             received_until=schema.time_text(found.received_until),
         )
 
-    async def _find_recovery_stop_position(self, request: schema.BeginRecovery) -> RecoveryEndAtTime:
+    async def _find_recovery_stop_position(self, request: BeginRecovery) -> RecoveryEndAtTime:
         """Find the binlog position at which a point-in-time recovery must stop, after waiting until this node is up to
         date. Raises RecoveryStopPointNotFoundError.
         """
@@ -299,15 +386,15 @@ class RecoveryOperations:
         """Ask the leader to remove a point-in-time recovery and its user. Raises NotFoundError."""
         await self.forward("DELETE", RECOVERIES_PATH, {"name": name})
 
-    def _describe_recovery(self, user: User) -> replies.RecoveryData:
+    def _describe_recovery(self, user: User) -> RecoveryData:
         names = {number: name for name, number in self.relays.state.channels.items()}
         channel = names.get(user.channel, "")
         of_channel = self.channel(channel).relay.state
-        return replies.RecoveryData(
+        return RecoveryData(
             name=user.name,
             user=user.name,
             channel=channel,
-            end=replies.LogEndData(
+            end=LogEndData(
                 time=schema.time_text(user.end.time),
                 gtid_set=_format_encoded_gtid_set(user.end.executed),
                 file=user.end.file_name,

@@ -45,6 +45,8 @@ estimate a recovery's duration in advance.
 class RecoveryPlanError(KingbusError):
     """The error that says why the requested point-in-time recovery is impossible."""
 
+    http_status = 409
+
 
 class RelayStateForPlanning(Protocol):
     """The binlog files, GTID sets and source settings of the relay that are needed to plan a recovery. This is a subset

@@ -64,6 +64,8 @@ transaction, and `{"read": …, "size": …}` for progress.
 class SearchOptionError(KingbusError):
     """The options of a transaction search are invalid. The message begins with the name of the option."""
 
+    http_status = 400
+
 
 class SearchRequest:
     """The parsed options of one search for transactions in the binlog.

@@ -30,6 +30,8 @@ class RecoveryStopPointNotFoundError(KingbusError):
     The message says why.
     """
 
+    http_status = 409
+
 
 class NoEarlierTransactionError(RecoveryStopPointNotFoundError):
     """A recovery was asked to stop before a transaction, but that transaction is the oldest in the stored and archived

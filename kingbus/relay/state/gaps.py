@@ -15,10 +15,11 @@ A relay that changes from positions to GTIDs also waives all that it has passed 
 from collections.abc import Sequence
 from typing import Protocol
 
+from kingbus.base.pb import record_pb2
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition
-from kingbus.relay.state.contents import RelayStateData
+from kingbus.relay.state.contents import FIRST_EVENT_POSITION, RelayStateData
 
 
 class StoredBinlogFiles(Protocol):
@@ -76,3 +77,8 @@ def get_gtids_at_end_of_file(state: RelayStateData, row: FileRow) -> GtidSet:
     if following is None:
         return state.executed.subtract(state.accepted_gap)
     return GtidSet.decode(state.previous_gtids(following)).subtract(missing_before(following))
+
+
+def is_binlog_file_complete(row: record_pb2.FileRow) -> bool:
+    """Return whether the relay has the binlog file from its first event on, with no byte ranges missing or purged."""
+    return not (row.gaps or row.cut_position) and row.start_position <= FIRST_EVENT_POSITION

@@ -1,7 +1,11 @@
 """The routes with which `kingbus setup` tells the current folder of a site from an outdated copy."""
 
-from kingbus.admin.api import replies, schema
+from typing import Annotated
+
+from pydantic import Field
+
 from kingbus.admin.api.errors import ConflictError
+from kingbus.admin.api.schema import Body, Data
 from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import LeaderRoute, Route
 from kingbus.admin.common.proposals import propose
@@ -10,6 +14,21 @@ from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.state.site_revision import may_record_site_revision
+
+
+class RecordSite(Body):
+    """A revision of the site's folder, and the revision from which it was made."""
+
+    revision: Annotated[int, Field(ge=0, lt=1 << 64)]
+    based_on: Annotated[int, Field(ge=0, lt=1 << 64)]
+    is_applied: bool
+
+
+class SiteData(Data):
+    """The revision of the site's folder that `kingbus setup apply` has last begun, and whether it has finished."""
+
+    revision: int
+    is_applied: bool
 
 
 class SiteRevisionOperations:
@@ -30,9 +49,9 @@ class SiteRevisionOperations:
         summary="Show the recorded revision of the site's folder",
         error_statuses=(503,),
     )
-    async def site_revision(self) -> replies.SiteData:
+    async def site_revision(self) -> SiteData:
         await catch_up(self._node)
-        return replies.SiteData(revision=self._recorded.revision, is_applied=self._recorded.is_applied)
+        return SiteData(revision=self._recorded.revision, is_applied=self._recorded.is_applied)
 
     @LeaderRoute(
         "PUT",
@@ -41,7 +60,7 @@ class SiteRevisionOperations:
         summary="Record a revision of the site's folder",
         description="Refused with 409 unless the recorded revision is 0, `based_on` or `revision`.",
     )
-    async def record_site_revision(self, request: schema.RecordSite) -> str:
+    async def record_site_revision(self, request: RecordSite) -> str:
         wanted = SiteRevision(revision=request.revision, based_on=request.based_on, is_applied=request.is_applied)
         if may_record_site_revision(self._relays.state, wanted):
             await propose(self._node, self._relays.state, Command(site_revision=wanted))

@@ -11,13 +11,13 @@ from typing import Any
 import trio
 
 from kingbus.admin.api.errors import ConflictError, UnavailableError
-from kingbus.admin.api.replies import MeasuresData
 from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.keys.announcements import KeyAndCertificateAnnouncer
 from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.service.operations import AdminOperationRegistry, NodeServices
 from kingbus.admin.status.cluster_status import STATUS_RPC_METHOD as STATUS_METHOD
 from kingbus.admin.status.history import HISTORY_RPC_METHOD as HISTORY_METHOD
+from kingbus.admin.status.models import MeasuresData
 from kingbus.admin.status.node_health import NodeHealthCallbacks
 from kingbus.archive.errors import ArchiveEncryptionKeyError
 from kingbus.base.membership.cluster import ChangeKind, Cluster, MemberChange

@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from kingbus.admin.api.replies import MeasuresData
 from kingbus.admin.common.views import describe_problems
 from kingbus.admin.status import cluster_status
+from kingbus.admin.status.models import MeasuresData
 from kingbus.base.pb.command_pb2 import ServerConfig, SourceConfig
 from kingbus.base.problems import Problem, ProblemCode
 from kingbus.cli.status import fetch_cluster_health_report

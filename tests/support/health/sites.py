@@ -4,7 +4,8 @@ import copy
 import time
 from typing import Any
 
-from kingbus.admin.api import replies, schema
+from kingbus.admin.api import schema
+from kingbus.admin.channels.models import InstanceData
 from kingbus.admin.health.checks.examination import find_problems
 from kingbus.cli.status import _print_status_report
 from kingbus.relay.state.failover_obstacles import END_MAINTENANCE_COMMAND, PAUSE_OBSTACLE, describe_obstacle
@@ -18,7 +19,7 @@ DOWN = {"status": "connecting", "error": "Connection refused", "last_binlog_file
 
 def instance(number: int, **told: Any) -> Facts:
     """Return the leader's row of a replica that is ready."""
-    row = replies.InstanceData(
+    row = InstanceData(
         address=f"db{number}:3306",
         identity=f"uuid-{number}",
         role="replica",

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 import trio
 import trio.testing
 
-from kingbus.admin.api import schema
+from kingbus.admin.channels.models import Failover
 from kingbus.admin.channels.source_switch import SourceFailover
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.pb.command_pb2 import SourceConfig
@@ -162,7 +162,7 @@ class Pull:
 
         failover = SourceFailover(relay=self.node.relay, receiver=self.receiver, propose=propose)
         stored = self.node.state.source_config
-        return await failover.fail_over(stored, PASSWORD, schema.Failover(to=address, **accepted))
+        return await failover.fail_over(stored, PASSWORD, Failover(to=address, **accepted))
 
     async def until(self, condition, what=""):
         with trio.move_on_after(20):

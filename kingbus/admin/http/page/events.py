@@ -4,9 +4,10 @@ import re
 from collections.abc import Sequence
 from typing import Final, TypedDict
 
-from kingbus.admin.api import replies
+from kingbus.admin.common.audit import AuditData
 from kingbus.admin.http.page.sentences import describe_request, is_refused
 from kingbus.admin.journal.change_detector import JOURNAL_KIND_SOURCE, OBSOLETE, OVER
+from kingbus.admin.journal.reader import JournalData
 
 STATUS_PAGE_EVENTS_MAX: Final = 50
 FORMER_SOURCE_TIMELINE_LINES_MAX: Final = 10
@@ -31,7 +32,7 @@ class Event(TypedDict):
     text: str
 
 
-def merge_recent_events(audit: Sequence[replies.AuditData], journal: Sequence[replies.JournalData]) -> list[Event]:
+def merge_recent_events(audit: Sequence[AuditData], journal: Sequence[JournalData]) -> list[Event]:
     """Merge the latest audit log entries and cluster events into the status page's list of recent events,
     newest first.
     """
@@ -44,7 +45,7 @@ def merge_recent_events(audit: Sequence[replies.AuditData], journal: Sequence[re
     return sorted(events, key=lambda each: each["time"])[::-1][:STATUS_PAGE_EVENTS_MAX]
 
 
-def failover_steps(journal: Sequence[replies.JournalData]) -> list[Event]:
+def failover_steps(journal: Sequence[JournalData]) -> list[Event]:
     """Build the status page's timeline of the last failover: the event journal entries about the latest promotion and
     the replaced source, oldest first.
 
@@ -65,7 +66,7 @@ def failover_steps(journal: Sequence[replies.JournalData]) -> list[Event]:
     return [_journal_line_to_event(lines[at]) for at in sorted({*steps, *receiver, *old_source})]
 
 
-def _find_old_source_line_indexes(lines: Sequence[replies.JournalData], start: int, channel: str | None) -> list[int]:
+def _find_old_source_line_indexes(lines: Sequence[JournalData], start: int, channel: str | None) -> list[int]:
     """Return the indexes in `lines`, from `start` on, of the journal entries about servers that were this channel's
     source before a failover. Entries about transactions undone on those servers are included.
     """
@@ -79,6 +80,6 @@ def _find_old_source_line_indexes(lines: Sequence[replies.JournalData], start: i
     return [at for at, each in later if at in addresses or each.subject.startswith(rewinds)]
 
 
-def _journal_line_to_event(line: replies.JournalData) -> Event:
+def _journal_line_to_event(line: JournalData) -> Event:
     text = _PREFIX_BY_STATE.get(line.state, "") + line.text
     return Event(time=line.time, kind=line.kind, text=text)

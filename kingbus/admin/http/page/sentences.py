@@ -3,8 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from kingbus.admin.api.replies import AuditData
-from kingbus.admin.common.audit import REQUEST_STARTED_AUDIT_TEXT
+from kingbus.admin.common.audit import REQUEST_STARTED_AUDIT_TEXT, AuditData
 from kingbus.admin.health.summary import format_duration_rounded_down
 from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT
 from kingbus.relay.accounts.roles import ADMIN_TOKEN_CALLER, ANONYMOUS_CALLER, CALLER_WITHOUT_AUTH, READ_TOKEN_CALLER

@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import Final
 from urllib.parse import urlsplit
 
-from kingbus.admin.api import replies
 from kingbus.admin.health.quorum import count_nodes_needed
+from kingbus.admin.status.models import ProxyData
 from kingbus.base.membership.cluster import Cluster
 from kingbus.failover.node.proxies.merge import NodeCoverage, list_stale_servers, merge_moves, merge_sightings
 from kingbus.failover.node.proxies.table import ProxyReport, ProxyTable, Sighting, normalize
@@ -62,7 +62,7 @@ def _aged(report: ProxyReport, seconds: float) -> ProxyReport:
 
 def describe_proxies(
     reports: Mapping[str, ProxyReport], cluster: Cluster, instances: Mapping[str, Sequence[DatabaseInstance]]
-) -> list[replies.ProxyData]:
+) -> list[ProxyData]:
     """List the proxies with what each lacks. `reports` are by the member's name, and `instances` by channel."""
     hosts = {e.name: {urlsplit(url).hostname or "" for url in e.peer_urls} for e in cluster if not e.learner}
     coverage, moves, found = NodeCoverage(reports, hosts), merge_moves(reports.values()), []
@@ -74,7 +74,7 @@ def describe_proxies(
         absent = [each for each in needed if normalize(each.address) not in proxy.servers]
         stale, missing_nodes = list_stale_servers(seen, moves), coverage.missing(seen)
         found.append(
-            replies.ProxyData(
+            ProxyData(
                 address=proxy.address,
                 name=proxy.name,
                 channel=proxy.channel,

@@ -7,8 +7,8 @@ import pymysql
 import pytest
 import trio.testing
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import SourceRefusedError
+from kingbus.admin.channels.models import ChangeSource, Failover
 from kingbus.admin.channels.source_switch import SourceFailover
 from kingbus.base.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig
 from kingbus.cluster.node.errors import ProposalLeadershipLostError
@@ -261,7 +261,7 @@ class Steps:
         pair = self.pair
         failover = SourceFailover(relay=pair.n1.node, receiver=pair.n1.receiver, propose=self.propose)
         with self.scope:
-            await failover.fail_over(stored(pair), "hunter2", schema.Failover(to=SECOND))
+            await failover.fail_over(stored(pair), "hunter2", Failover(to=SECOND))
 
 
 class GivenUp(Steps):
@@ -585,6 +585,6 @@ async def test_new_settings_do_not_leave_a_lost_source_at_which_semi_sync_has_fa
         status, message = await browser.refused(method, f"/binlog/syncer/{path}", {"mysql_addr": SECOND})
         assert (status, "it timed out" in message) == (502, True)
     with pytest.raises(SourceRefusedError, match="it timed out"):
-        await pair.n1.operations.channel("").source.change(schema.ChangeSource(host=SECOND.partition(":")[0]))
+        await pair.n1.operations.channel("").source.change(ChangeSource(host=SECOND.partition(":")[0]))
     await browser.data("PATCH", "/binlog/syncer/config", {"mysql_user": "other"})
     await browser.data("PUT", FAILOVER, {"to": SECOND, "accept_loss": True})

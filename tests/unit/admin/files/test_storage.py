@@ -7,11 +7,11 @@ import trio
 import trio.testing
 
 from kingbus.admin.api.errors import GoneError, NotFoundError, UnavailableError
-from kingbus.admin.api.schema import ReadEntries
 from kingbus.admin.files.storage import (
     HASHED_PER_REQUEST_BYTES_MAX,
     STATE_HASH_WAIT_SECONDS_MAX,
     RaftLogInspectionOperations,
+    ReadEntries,
 )
 from kingbus.cluster.storage.errors import CorruptRecordError
 from kingbus.raft.types import Entry

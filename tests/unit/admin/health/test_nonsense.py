@@ -11,13 +11,13 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.admin.api.schema import GuardReport
 from kingbus.admin.common.views import describe_problems
 from kingbus.admin.health.checks.examination import find_problems
 from kingbus.admin.health.next_step import choose_next_step
 from kingbus.base.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, Effect, Problem
 from kingbus.failover.guard import rule
+from kingbus.failover.node.models import GuardReport
 from kingbus.failover.node.obstacle_advice import list_obstacle_problems
 from kingbus.failover.node.readiness import SourceContact, combine_reports, describe_readiness
 from kingbus.failover.node.suspect_advice import Completeness, possible_row_loss_problem

@@ -15,7 +15,7 @@ import pytest
 import trio
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.admin.common.views import describe_archive_status, describe_problems
+from kingbus.admin.common.views import describe_problems
 from kingbus.admin.health import first_screen
 from kingbus.admin.health.checks.examination import find_problems
 from kingbus.admin.health.checks.finding import build_finding
@@ -25,6 +25,7 @@ from kingbus.admin.journal import observations
 from kingbus.admin.journal.change_detector import OVER
 from kingbus.admin.journal.endings import Evidence
 from kingbus.archive.commands.verify import DirectArchiveVerifier, verify_all_archived_files
+from kingbus.archive.node.routes import describe_archive_status
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.failover.adoption.probe import RelayLoginError

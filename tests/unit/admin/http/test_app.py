@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from kingbus.admin.api.errors import UnavailableError
-from kingbus.admin.api.schema import AddMember
 from kingbus.admin.http.access import PATHS_WITHOUT_AUTH, REQUEST_BODY_BYTES_MAX, AccessMiddleware, AccessSettings
 from kingbus.admin.http.app import create_app
+from kingbus.admin.members.models import AddMember
 from kingbus.base.pb.command_pb2 import Command, MemberAttributes, ReceiverSession, User, UserChanges
 from kingbus.base.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, ClusterKeyring, Secret
 from kingbus.cluster.node.errors import NotLeaderError

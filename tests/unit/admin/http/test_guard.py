@@ -11,10 +11,10 @@ import trio
 from hypothesis import example, given, seed, settings
 from hypothesis import strategies as st
 
-from kingbus.admin.api.replies import JournalData
 from kingbus.admin.http.access import CERTIFICATE_FAULT_SCOPE_KEY, AccessSettings, AsgiApp, AsgiMessage
 from kingbus.admin.http.answers import build_success_response
 from kingbus.admin.http.app import create_app
+from kingbus.admin.journal.reader import JournalData
 from kingbus.base.pb.command_pb2 import AuditLine, AuditLines, Command, UserChanges
 from kingbus.relay.accounts.users import build_user_record
 from kingbus.relay.state.command import encode_command

@@ -6,11 +6,12 @@ import pytest
 import trio
 
 from kingbus.admin.api.errors import UnavailableError
-from kingbus.admin.api.replies import AuditData, JournalData
+from kingbus.admin.common.audit import AuditData
 from kingbus.admin.health.verdict import ClusterHealthVerdict
 from kingbus.admin.http.page import events, live, sentences
 from kingbus.admin.http.page.headline import build_headline
 from kingbus.admin.http.page.live import StatusPageDataCache
+from kingbus.admin.journal.reader import JournalData
 from kingbus.admin.status import examiner
 from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT
 from tests.support.admin.api_client import Browser

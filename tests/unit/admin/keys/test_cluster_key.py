@@ -26,7 +26,7 @@ class Keys:
         try:
             return FakeReply(await self.keepers[target].handle_key_request(1, body))
         except CallRefusedError as error:
-            return FakeReply(b"", status=error.status, message=str(error))
+            return FakeReply(b"", status=error.http_status, message=str(error))
 
 
 class Rig:

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kingbus.admin.api.schema import ReplaceMember
+from kingbus.admin.members.models import ReplaceMember
 from kingbus.admin.members.renewal import MemberReplacement
 from kingbus.base.pb.command_pb2 import Command, ServerConfig
 from kingbus.relay.state.command import encode_command

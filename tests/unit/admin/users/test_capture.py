@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from kingbus.admin.api.schema import ChangeUsers
 from kingbus.admin.users.capture import reencrypt_queries_as_passwords
+from kingbus.admin.users.models import ChangeUsers
 from kingbus.admin.users.plan import list_users_for_listener, plan_user_changes
 from kingbus.base.pb.command_pb2 import Command, MemberAttributes, ServerConfig, SourceConfig, User
 from kingbus.base.security.secrets import FORWARDING_PASSWORD_CIPHER_CONTEXT, ClusterKeyring

@@ -9,7 +9,7 @@ from uuid import UUID
 
 import pytest
 
-from kingbus.admin.common.views import describe_archived_file
+from kingbus.admin.files.file_list import describe_archived_file
 from kingbus.archive.files.verify import find_catalogue_faults, list_accepted_gaps
 from kingbus.base.pb.command_pb2 import Command, SourceChoice, SourceConfig, SourceRange, SourceSkip
 from kingbus.mysql.binlog.event_types import EventType

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.admin.api.schema import AddMember
+from kingbus.admin.members.models import AddMember
 from kingbus.base.errors import ConfigError
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.membership.errors import PeerUrlError

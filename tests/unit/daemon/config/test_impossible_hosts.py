@@ -4,7 +4,9 @@ import pytest
 
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError
+from kingbus.admin.channels import models
 from kingbus.admin.channels.source_change import apply_change_source_sql, merge_source_change
+from kingbus.admin.members.models import AddMember, RemoveMember, ReplaceMember, UpdateMember
 from kingbus.base.inputs.addresses import INVALID_HOST_MESSAGE, is_valid_host
 from kingbus.base.membership.member import normalize_url
 from kingbus.base.pb.command_pb2 import SourceConfig
@@ -26,13 +28,13 @@ def test_host_names_are_checked_for_valid_syntax() -> None:
 @pytest.mark.parametrize(
     ("body", "fields"),
     [
-        (schema.AddMember, {"name": "n", "peer_url": URL}),
-        (schema.AddMember, {"name": "n", "peer_url": "http://n:1", "admin_url": URL}),
-        (schema.UpdateMember, {"name": "n", "new_peer_url": URL}),
-        (schema.ReplaceMember, {"name": "n", "new_name": "m", "peer_url": URL}),
-        (schema.StartSource, {"mysql_addr": ADDRESS}),
-        (schema.ChangeStoredSource, {"mysql_addrs": ["db1:3306", ADDRESS]}),
-        (schema.Failover, {"to": ADDRESS}),
+        (AddMember, {"name": "n", "peer_url": URL}),
+        (AddMember, {"name": "n", "peer_url": "http://n:1", "admin_url": URL}),
+        (UpdateMember, {"name": "n", "new_peer_url": URL}),
+        (ReplaceMember, {"name": "n", "new_name": "m", "peer_url": URL}),
+        (models.StartSource, {"mysql_addr": ADDRESS}),
+        (models.ChangeStoredSource, {"mysql_addrs": ["db1:3306", ADDRESS]}),
+        (models.Failover, {"to": ADDRESS}),
     ],
 )
 def test_api_requests_with_an_invalid_host_name_are_refused(body: type[schema.Body], fields: dict[str, object]) -> None:
@@ -42,7 +44,7 @@ def test_api_requests_with_an_invalid_host_name_are_refused(body: type[schema.Bo
 
 def test_statements_and_options_with_an_invalid_host_name_are_refused() -> None:
     with pytest.raises(BadRequestError, match=INVALID_HOST_MESSAGE):
-        apply_change_source_sql(STORED, schema.ChangeSource(host="c..d"))
+        apply_change_source_sql(STORED, models.ChangeSource(host="c..d"))
     with pytest.raises(UsageError, match=f"--source: {INVALID_HOST_MESSAGE}"):
         parse_server_url(f"mysql://u@{ADDRESS}", "--source", password="")
 
@@ -64,8 +66,8 @@ def test_configurations_with_an_invalid_host_name_are_refused(keys: dict[str, ob
 
 
 def test_settings_stored_with_an_invalid_host_name_can_still_be_changed_or_removed() -> None:
-    assert normalize_url(URL) == schema.RemoveMember(name="n", peer_url=URL).peer_url == URL
-    assert ADDRESS in merge_source_change(STORED, schema.ChangeStoredSource(semi_sync=True)).addresses
-    assert ADDRESS in apply_change_source_sql(STORED, schema.ChangeSource(password="new")).addresses
+    assert normalize_url(URL) == RemoveMember(name="n", peer_url=URL).peer_url == URL
+    assert ADDRESS in merge_source_change(STORED, models.ChangeStoredSource(semi_sync=True)).addresses
+    assert ADDRESS in apply_change_source_sql(STORED, models.ChangeSource(password="new")).addresses
     spare = config.parse(MINIMAL | {"source": {"addrs": list(STORED.addresses), "user": "u"}})
     assert list(spare.warnings()) == [f"source.addrs: {ADDRESS}: {INVALID_HOST_MESSAGE}"]

@@ -8,9 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError
 from kingbus.admin.api.validation import validated
+from kingbus.admin.channels.models import SourceTls, StartSource
+from kingbus.admin.members.join_tokens import CreateToken
 from kingbus.base.errors import ConfigError
 from kingbus.base.security.secrets import ClusterKeyring, SecretError, read_secret_file, read_token_file
 from kingbus.cli.main import run_cli_command
@@ -197,13 +198,13 @@ def test_api_accepts_the_same_value_formats_as_the_config_file() -> None:
         "follow": "PRIMARY",
         "tls": {"mode": "VERIFY_IDENTITY", "ca": "c"},
     }
-    found = validated(schema.StartSource, written)
+    found = validated(StartSource, written)
     assert found.addresses == ["db1:3306", "db2:3307"]
     assert (found.syncer_id, found.connect_timeout, found.follow) == (100, 60, "primary")
-    assert found.tls == schema.SourceTls(mode="verify-identity", ca="c")
-    assert validated(schema.CreateToken, {"ttl": "1w"}).ttl == 7 * 86400
+    assert found.tls == SourceTls(mode="verify-identity", ca="c")
+    assert validated(CreateToken, {"ttl": "1w"}).ttl == 7 * 86400
     with pytest.raises(BadRequestError, match="host:port") as caught:
-        validated(schema.StartSource, {"mysql_addr": "u:hunter2@db1:3306"})
+        validated(StartSource, {"mysql_addr": "u:hunter2@db1:3306"})
     assert "hunter2" not in str(caught.value)
 
 

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.admin.api.schema import ExplainChoice
 from kingbus.failover.guard.reasons import explain_candidate_choice
+from kingbus.failover.node.models import ExplainChoice
 from kingbus.relay.source.choice.ranking import PromotionAssessment
 
 BEST = PromotionAssessment(verdict="ready", address="a:1", version="8.0.40")

@@ -3,8 +3,8 @@
 import pytest
 import trio
 
-from kingbus.admin.api.schema import GuardReport
 from kingbus.base.pb.command_pb2 import SourceChoice
+from kingbus.failover.node.models import GuardReport
 from kingbus.failover.node.outages import LEADERLESS_OUTAGE_SECONDS, LeaderlessPeriodTracker
 from kingbus.failover.node.readiness import SourceContact, combine_reports, explain_silence
 from kingbus.relay.source.monitor.demotion import build_demotion_problem, name_reopening_obstacle

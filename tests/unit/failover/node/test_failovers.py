@@ -2,7 +2,6 @@
 
 from dataclasses import replace
 
-from kingbus.admin.api.schema import Rewound
 from kingbus.admin.journal.change_detector import (
     FORGET_SUBJECT_AFTER_SECONDS,
     JOURNAL_KIND_SOURCE,
@@ -17,6 +16,7 @@ from kingbus.failover.node.events import (
     PromotionJournalObserver,
 )
 from kingbus.failover.node.guards import FormerSourceState
+from kingbus.failover.node.models import Rewound
 from kingbus.failover.node.promotion_evidence import ObservedPromotion
 from kingbus.relay.source.monitor.monitor import ReplicationConnectionState
 from kingbus.relay.state.instances import ROLE_FORMER_SOURCE, ROLE_REPLICA, DatabaseInstance

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from kingbus.admin.api.replies import InstanceData
+from kingbus.admin.channels.models import InstanceData
 from kingbus.base import metrics
 from kingbus.failover.node.site_gauge import STATUS_SUMMARY_TOPICS, export_status_summary_metrics
 from tests.support.health.reports import NOW, Facts, healthy_report, put

@@ -3,7 +3,7 @@
 import pytest
 from pydantic import ValidationError
 
-from kingbus.admin.api import schema
+from kingbus.admin.users.models import ChangeUser
 from kingbus.base.inputs.logins import choose_aws_region
 from kingbus.base.pb.command_pb2 import SourceConfig, TlsOptions
 from kingbus.mysql.servers.login_tokens import require_tls_for_token
@@ -50,4 +50,4 @@ def test_a_token_needs_tls(mode: str, used: str) -> None:
 )
 def test_a_login_that_contradicts_the_request_is_refused(fields: dict[str, object]) -> None:
     with pytest.raises(ValidationError, match="queries_login"):
-        schema.ChangeUser.model_validate({"name": "cdc", **fields})
+        ChangeUser.model_validate({"name": "cdc", **fields})

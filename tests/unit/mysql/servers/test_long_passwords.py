@@ -9,6 +9,9 @@ import trio
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError
 from kingbus.admin.api.validation import validated
+from kingbus.admin.channels import models
+from kingbus.admin.channels.servers import StartServer
+from kingbus.admin.users.models import CaptureOptions
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.pb.command_pb2 import TlsOptions
 from kingbus.base.security.login_files import read_login_file
@@ -86,14 +89,14 @@ def test_node_refuses_a_variable_with_one_byte_too_many() -> None:
 @pytest.mark.parametrize(
     ("model", "field"),
     [
-        (schema.SourceSettings, "mysql_password"),
-        (schema.SourcePassword, "mysql_password"),
-        (schema.ChangeSource, "password"),
-        (schema.CaptureOptions, "queries_password"),
+        (models.SourceSettings, "mysql_password"),
+        (models.SourcePassword, "mysql_password"),
+        (models.ChangeSource, "password"),
+        (CaptureOptions, "queries_password"),
     ],
 )
 def test_requests_count_the_bytes_of_a_password(model: type[schema.Body], field: str) -> None:
-    rest = {"mysql_addr": "127.0.0.1:3306", "mysql_user": "repl"} if model is schema.SourceSettings else {}
+    rest = {"mysql_addr": "127.0.0.1:3306", "mysql_user": "repl"} if model is models.SourceSettings else {}
     assert getattr(validated(model, {**rest, field: LONGEST}), field) == LONGEST
     for password in (LONGEST + "x", LONGEST[1:] + "é"):
         with pytest.raises(BadRequestError, match=f"^{field} {TOO_LONG}$"):
@@ -102,7 +105,7 @@ def test_requests_count_the_bytes_of_a_password(model: type[schema.Body], field:
 
 def test_the_relays_own_users_keep_their_limit() -> None:
     with pytest.raises(BadRequestError, match="256"):
-        validated(schema.StartServer, {"addr": "127.0.0.1:3390", "user": "u", "password": "x" * 257})
+        validated(StartServer, {"addr": "127.0.0.1:3390", "user": "u", "password": "x" * 257})
 
 
 @pytest.mark.parametrize("size", [4096, 4097, len(LONGEST)])

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.admin.api.schema import SourceTls
+from kingbus.admin.channels.models import SourceTls
 from kingbus.base.pb.command_pb2 import TlsOptions
 from kingbus.mysql.servers.errors import ReplicationImpossibleError
 from kingbus.mysql.servers.wire.tls import SourceTlsContextCache

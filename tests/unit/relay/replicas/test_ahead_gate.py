@@ -7,9 +7,13 @@ from uuid import UUID
 import pytest
 import trio
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import UnavailableError
-from kingbus.admin.channels.ahead_readers import AheadReaderOperations, LeaderAheadReaders
+from kingbus.admin.channels.ahead_readers import (
+    AheadReaderOperations,
+    LeaderAheadReaders,
+    RecordAheadReader,
+    ReleaseAheadReader,
+)
 from kingbus.base.pb.command_pb2 import AheadReader, Command, SourceChoice
 from kingbus.mysql.binlog.event_types import EventType
 from kingbus.mysql.binlog.gtid import GtidSet
@@ -52,10 +56,10 @@ class Scene:
         self.node.command(Command(source_choice=choice))
 
     async def record(self, refusal: AheadReader) -> None:
-        await self.leader.record(schema.RecordAheadReader(record=refusal.SerializeToString().hex()))
+        await self.leader.record(RecordAheadReader(record=refusal.SerializeToString().hex()))
 
     async def release(self, name: str, *, is_doubtful: bool) -> None:
-        await self.leader.release(schema.ReleaseAheadReader(name=name, is_doubtful=is_doubtful))
+        await self.leader.release(ReleaseAheadReader(name=name, is_doubtful=is_doubtful))
 
     async def catch_up(self) -> None:
         await trio.lowlevel.checkpoint()

@@ -6,9 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import trio
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import SourceRefusedError
 from kingbus.admin.channels import source_switch
+from kingbus.admin.channels.models import Failover
 from kingbus.admin.service import forwarding
 from kingbus.mysql.servers.questions import SourceQueries
 from kingbus.relay.source.choice import candidates
@@ -64,7 +64,7 @@ def test_the_longest_candidate_check_fits_within_the_forwarding_timeout() -> Non
 async def test_failover_connection_timeout_suggests_the_source_set_command(pull: Pull, autojump_clock: object) -> None:
     operations = source_switch.SourceFailover(relay=pull.node.relay, receiver=pull.receiver, propose=pytest.fail)
     with pytest.raises(SourceRefusedError, match="within 5 s") as caught:
-        await operations.fail_over(pull.config("old:3306"), PASSWORD, schema.Failover(to=ADDRESS))
+        await operations.fail_over(pull.config("old:3306"), PASSWORD, Failover(to=ADDRESS))
     assert f"kingbus source set --addr {ADDRESS}" in caught.value.hint
 
 
