@@ -41,10 +41,8 @@ class ArchivedNode:
             quiet_at=lambda: self.quiet_at,
         )
         self.dumper = ArchiveAwareBinlogDumper(
-            log=node.relay,
-            catalogue=self.catalogue,
+            archiver=self.archiver,
             runner=run_inline,
-            refresh=self.archiver.reload_catalogue,
             dumper=self._dump_log,
             identity=node,
             retry_for_seconds=retry_for_seconds,

@@ -79,40 +79,30 @@ class ArchiveStatus:
     damage_messages: list[str]
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class Archiver:
     """Uploads the node's binlog files to the archive. `leads` returns whether this node is the leader and should upload
-    now.
+    now. The archive's other tasks reach the log, the catalogue and the leadership through this object.
+
+    The open binlog file is archived at least every `open_every` seconds; with None, a file is archived only after
+    it is closed. `quiet_at` returns the last time at which the log had caught up with the source, or None if that
+    is unknown. `hangs` times the store's requests.
     """
 
-    def __init__(
-        self,
-        *,
-        log: ChannelBinlogReader,
-        catalogue: ArchivedFileCatalogue,
-        runner: ThreadRunner,
-        leads: Callable[[], bool],
-        compression: str = "none",
-        serving: bool = True,
-        is_encrypted: bool = False,
-        open_every: float | None = None,
-        quiet_at: Callable[[], float | None] = lambda: None,
-        hangs: HangWatch | None = None,
-    ) -> None:
-        """Set up the archiver.
+    log: ChannelBinlogReader
+    catalogue: ArchivedFileCatalogue
+    runner: ThreadRunner
+    leads: Callable[[], bool]
+    compression: str = "none"
+    is_serving: bool = True
+    is_encrypted: bool = False
+    open_every: float | None = None
+    quiet_at: Callable[[], float | None] = lambda: None
+    hangs: HangWatch | None = None
 
-        The open binlog file is archived at least every `open_every` seconds; with None, a file is archived only after
-        it is closed. `quiet_at` returns the last time at which the log had caught up with the source, or None if that
-        is unknown. `hangs` times the store's requests.
-        """
-        self._log = log
-        self._catalogue = catalogue
-        self._store: Store = catalogue.store
-        self._runner = runner
-        self._leads = leads
-        self._compression = compression
-        self.is_serving = serving
-        self._is_encrypted = is_encrypted
-        self._hangs = hangs or HangWatch(self._store.display_location)
+    def __post_init__(self) -> None:
+        self._store: Store = self.catalogue.store
+        self._hangs = self.hangs or HangWatch(self._store.display_location)
         self._last_success: float | None = None
         self._failures: dict[str, tuple[str, type[Exception]]] = {}
         """The message and type of the error of each background task whose last attempt failed, by task name."""
@@ -138,26 +128,21 @@ class Archiver:
         """Returns the purged files that are going to be fetched from the source again."""
         self.archived_through: Callable[[], int] = int
         """Returns the ordinal up to which the files were archived before this node's start."""
-        self._quiet_at = quiet_at
         self._quiet_since = (0, 0), 0.0
         """The (binlog file sequence number, position) at which the archive last held everything that the source had
         written, and the latest Unix time at which that was true. This lets the recoverable time advance while the
         source is idle.
         """
         self.pieces = OpenBinlogFileUploader(
-            log=log,
-            catalogue=catalogue,
-            runner=runner,
-            leads=leads,
+            log=self.log,
+            catalogue=self.catalogue,
+            runner=self.runner,
+            leads=self.leads,
             has=self._has_catalogue_entry,
             refresh=self.reload_catalogue,
-            compression=compression,
-            every=open_every,
+            compression=self.compression,
+            every=self.open_every,
         )
-
-    @property
-    def catalogue(self) -> ArchivedFileCatalogue:
-        return self._catalogue
 
     @property
     def key_error(self) -> str:
@@ -169,7 +154,7 @@ class Archiver:
         """The reason why this node does not know the complete list of archived binlog files, such as a storage error or
         a missing encryption key; empty if the list is complete.
         """
-        catalogue = self._catalogue
+        catalogue = self.catalogue
         reasons = (self._not_read, *catalogue.locked.values(), *catalogue.damaged.values())
         if reason := next(filter(None, reasons), self.key_error):
             return str(reason)
@@ -189,36 +174,36 @@ class Archiver:
         """Return this node's closed binlog files that are not archived yet, oldest first. Files whose beginning has
         already been purged are omitted.
         """
-        closed = [row for row in self._log.state.files if row.closed and not row.cut_position]
+        closed = [row for row in self.log.state.files if row.closed and not row.cut_position]
         return [row for row in closed if not self.is_file_archived(row)]
 
     @property
     def _is_unread(self) -> bool:
-        return self._catalogue.read_at is None or (bool(self._catalogue.locked) and not len(self._catalogue))
+        return self.catalogue.read_at is None or (bool(self.catalogue.locked) and not len(self.catalogue))
 
     def is_file_archived(self, row: FileRow) -> bool:
         """Return whether the archive has this binlog file, with the same sequence number, name, creation
         time and size.
         """
-        file = self._catalogue.get_whole_file(row.ordinal)
-        return file is not None and _is_same_file(file, row) and row.ordinal not in self._catalogue.without_object
+        file = self.catalogue.get_whole_file(row.ordinal)
+        return file is not None and _is_same_file(file, row) and row.ordinal not in self.catalogue.without_object
 
     def _has_catalogue_entry(self, row: FileRow) -> bool:
         """Return whether the archive already has a catalogue entry for this binlog file, so that the file need not be
         uploaded. An entry counts even if this node lacks the key to decrypt it.
         """
-        return self.is_file_archived(row) or object_key_for_catalogue_entry(row) in self._catalogue.locked
+        return self.is_file_archived(row) or object_key_for_catalogue_entry(row) in self.catalogue.locked
 
     def _files_to_upload(self) -> list[FileRow]:
         return [row for row in self.unarchived_closed_files() if not self._has_catalogue_entry(row)]
 
     def read_position(self) -> tuple[int, int] | None:
         """Return the file's ordinal and the position from which the leader has yet to archive."""
-        files = self._log.state.files
-        if not files or not self._leads():
+        files = self.log.state.files
+        if not files or not self.leads():
             return None
         # After a restart the store may be away, and a reserve that is full of archived files is no reason to wait.
-        done = self.archived_through() if self._catalogue.read_at is None else 0
+        done = self.archived_through() if self.catalogue.read_at is None else 0
         whole = (row for row in files if row.closed and not row.cut_position and row.ordinal > done)
         row = next((row for row in whole if not self._has_catalogue_entry(row)), None)
         if row is None:
@@ -228,15 +213,15 @@ class Archiver:
 
     def files(self) -> list[ArchivedFile]:
         """Return the binlog files that are completely archived as one object each, oldest first."""
-        return self._catalogue.entries()
+        return self.catalogue.entries()
 
     def status(self) -> ArchiveStatus:
-        files = self._catalogue.entries()
+        files = self.catalogue.entries()
         return ArchiveStatus(
             store_location=self._store.display_location,
-            is_encrypted=self._is_encrypted,
+            is_encrypted=self.is_encrypted,
             serves_replicas=self.is_serving,
-            is_uploading_node=self._leads(),
+            is_uploading_node=self.leads(),
             files=len(files),
             files_behind=None if self._is_unread else len(self.unarchived_closed_files()) + len(self.files_to_fetch()),
             oldest_file_name=files[0].row.served_name if files else "",
@@ -246,7 +231,7 @@ class Archiver:
             has_conflict=any(issubclass(kind, ArchiveObjectConflictError) for _, kind in self._failures.values()),
             error_count=self._errors,
             files_missing=self._count_files_missing_from_archive(),
-            damage_messages=[*self._catalogue.damaged.values(), *self._catalogue.corrupt.values()],
+            damage_messages=[*self.catalogue.damaged.values(), *self.catalogue.corrupt.values()],
         )
 
     def latest_recoverable_point(self) -> tuple[float | None, GtidSet]:
@@ -256,7 +241,7 @@ class Archiver:
         This is the commit time of the last archived transaction or, if the source has been idle since, the last time at
         which the archive was known to be complete. The time is None if nothing is archived.
         """
-        end = self._catalogue.last_archived_position()
+        end = self.catalogue.last_archived_position()
         if end is None:
             return None, GtidSet()
         place, until = self._quiet_since
@@ -264,8 +249,8 @@ class Archiver:
         return max(float(end.time), until if is_there else 0.0) or None, end.executed
 
     def _note_end(self) -> None:
-        end, files = self._catalogue.last_archived_position(), self._log.state.files
-        quiet_at = self._quiet_at()
+        end, files = self.catalogue.last_archived_position(), self.log.state.files
+        quiet_at = self.quiet_at()
         if quiet_at is not None and end is not None and files:
             newest = files[-1]
             # The newest binlog file may end with a range of events that the source did not send. There are no bytes to
@@ -279,7 +264,7 @@ class Archiver:
         """Count the binlog files that form a hole in the history: newer than the oldest archived file, but neither in
         the archive nor on this node.
         """
-        archived, held = self._catalogue.files(), self._log.state.files
+        archived, held = self.catalogue.files(), self.log.state.files
         if not archived or not held:
             return 0
         first, end = archived[0].row.ordinal, held[0].ordinal
@@ -303,7 +288,7 @@ class Archiver:
             count = len(behind) + len(self.files_to_fetch())
             metrics.ARCHIVE_FILES_AWAITING_UPLOAD.set(math.nan if self._is_unread else count)
             names = (row.served_name for row in behind if not self._has_catalogue_entry(row))
-            oldest = next(names, None) if self._leads() else None
+            oldest = next(names, None) if self.leads() else None
             self._hangs.note_waiting(oldest, self._last_success)
             self._note_end()
             await trio.sleep(POLL_SECONDS)
@@ -332,16 +317,16 @@ class Archiver:
         Return whether there was a file to upload. Raises ArchiveError.
         """
         last, self._last_step = self._last_step, None
-        at = self._catalogue.read_at
+        at = self.catalogue.read_at
         if at is None or trio.current_time() - at >= CATALOGUE_REFRESH_SECONDS:
             await self.reload_catalogue()
-        following = await self._next_file_awaiting_upload(*last) if last is not None and self._leads() else None
+        following = await self._next_file_awaiting_upload(*last) if last is not None and self.leads() else None
         if following is not None:
             await self._upload_binlog_file(following)
             return True
-        behind = self._files_to_upload() if self._leads() else []
+        behind = self._files_to_upload() if self.leads() else []
         if not behind:
-            return self._leads() and await self._archive_file_from_pieces()
+            return self.leads() and await self._archive_file_from_pieces()
         if at is not None:
             # Reload the list of archived files before uploading, because a previous Raft leader may have archived this
             # binlog file meanwhile.
@@ -359,19 +344,19 @@ class Archiver:
         unsafe if the catalogue has been reread since the last upload, if the last uploaded entry has disappeared (as
         with an unmounted disk), or if another leader has already archived the next file.
         """
-        done = self._catalogue.get_whole_file(ordinal)
-        row = self._log.state.file(ordinal + 1)
+        done = self.catalogue.get_whole_file(ordinal)
+        row = self.log.state.file(ordinal + 1)
         while row is not None and (row.cut_position or self.is_file_archived(row)):
-            row = self._log.state.file(row.ordinal + 1)
+            row = self.log.state.file(row.ordinal + 1)
         if done is None or row is None or not row.closed:
             return None
-        if await self._runner(self._store.size, done.catalogue_entry_key) is None:
+        if await self.runner(self._store.size, done.catalogue_entry_key) is None:
             return None
-        if await self._runner(self._store.size, object_key_for_catalogue_entry(row)) is not None:
+        if await self.runner(self._store.size, object_key_for_catalogue_entry(row)) is not None:
             return None
         # Look the binlog file up again, because this node may have purged all or part of it while we waited for the
         # archive.
-        row = self._log.state.file(row.ordinal)
+        row = self.log.state.file(row.ordinal)
         if row is None or row.cut_position or readings != self._readings_ended:
             return None
         return row
@@ -380,11 +365,11 @@ class Archiver:
         """Finish archiving a closed binlog file that this node has already purged, by joining the parts that were
         uploaded while the file was being written. Return whether there was such a file.
         """
-        for file in self._catalogue.files():
-            held = self._log.state.file(file.row.ordinal)
+        for file in self.catalogue.files():
+            held = self.log.state.file(file.row.ordinal)
             is_left = held is None or held.cut_position
             if file.open_file_pieces is not None and file.row.closed and is_left:
-                read = _PartialUploadReader(file, self._store, self._runner)
+                read = _PartialUploadReader(file, self._store, self.runner)
                 await self._upload_file_and_catalogue_entry(file.row, file.size, file.after, read)
                 return True
         return False
@@ -412,13 +397,13 @@ class Archiver:
     async def _reload_catalogue(self) -> None:
         self._readings_begun += 1
         try:
-            found = await self._runner(self._catalogue.load)
+            found = await self.runner(self.catalogue.load)
         except ArchiveStorageError as error:
             self._not_read = error
         else:
             self._not_read = None
-            self._catalogue.update_cache(found)
-            self._catalogue.read_at = trio.current_time()
+            self.catalogue.update_cache(found)
+            self.catalogue.read_at = trio.current_time()
         self._readings_ended = self._readings_begun
 
     def _record_failure(self, what: str, error: Exception, delay: float) -> None:
@@ -432,36 +417,36 @@ class Archiver:
     async def _upload_binlog_file(self, row: FileRow) -> None:
         readings = self._readings_ended
         held = FileRow()
-        held.CopyFrom(self._log.state.get_file_row_with_gtid_sets(row))
-        after = get_gtids_at_end_of_file(self._log.state, row)
-        known = self._catalogue.get_whole_file(row.ordinal)
+        held.CopyFrom(self.log.state.get_file_row_with_gtid_sets(row))
+        after = get_gtids_at_end_of_file(self.log.state, row)
+        known = self.catalogue.get_whole_file(row.ordinal)
         if known is not None and not _is_same_file(known, row):
             raise ArchiveObjectConflictError(
                 f"the catalogue entry {known.catalogue_entry_key} in the archive {self._store.display_location} "
                 f"belongs to another file than this node's {held.served_name}"
             )
         try:
-            read = _ThrottledLocalFileReader(self._log, held)
+            read = _ThrottledLocalFileReader(self.log, held)
             if known is not None:
                 await self._replace_lost_object(known, read)
             else:
                 size = count_stored_bytes(held)
                 await self._upload_file_and_catalogue_entry(held, size, after, read, notes=read.notes)
         except PurgedWhileReadingError:
-            if self._catalogue.file(held.ordinal) is None:
+            if self.catalogue.file(held.ordinal) is None:
                 _log.warning("a file was purged before it was archived", file=held.served_name)
         self._last_step = held.ordinal, readings
 
     async def _replace_lost_object(self, known: ArchivedFile, read: Callable[[int], Awaitable[bytes]]) -> None:
         """Upload a file again as its catalogue entry describes it, since the other nodes never read an entry twice."""
-        upload = FileUpload(self._store, self._runner, known.row, size=known.size, read=read)
-        file = await upload.run(known.after, known.compression, self._leads)
+        upload = FileUpload(self._store, self.runner, known.row, size=known.size, read=read)
+        file = await upload.run(known.after, known.compression, self.leads)
         if file is None:
             return
         if (file.sha256, file.stored_chunk_sizes) != (known.sha256, known.stored_chunk_sizes):
             key = known.catalogue_entry_key
-            self._catalogue.corrupt[key] = f"{known.key} was archived again, and no longer fits its entry {key}"
-        self._catalogue.without_object.discard(known.row.ordinal)
+            self.catalogue.corrupt[key] = f"{known.key} was archived again, and no longer fits its entry {key}"
+        self.catalogue.without_object.discard(known.row.ordinal)
         self._last_success = time.time()
         _log.info("archived a lost file again", file=known.row.served_name, bytes=known.size)
 
@@ -474,17 +459,17 @@ class Archiver:
         *,
         notes: Callable[[], str] = str,
     ) -> None:
-        upload = FileUpload(self._store, self._runner, row, size=size, read=read)
+        upload = FileUpload(self._store, self.runner, row, size=size, read=read)
 
         def note_progress(offset: int) -> None:
             # After a failure, reading counts only once the store takes parts.
             if upload.has_stored_part or _CLOSED_FILES_TASK not in self._failures:
                 self._uploaded = row.ordinal, offset
 
-        file = await upload.run(after, self._compression, self._leads, note_progress)
+        file = await upload.run(after, self.compression, self.leads, note_progress)
         if file is None:
             return
-        origin = RestoreMetadata.from_relay_state(self._log.state, row)
+        origin = RestoreMetadata.from_relay_state(self.log.state, row)
         await self._finish_file(replace(file, origin=origin, notes=notes()))
 
     async def upload_fetched_file(
@@ -492,7 +477,7 @@ class Archiver:
     ) -> None:
         """Archive a file that the log no longer has. `read` returns its next bytes."""
         upload = FileUpload(self._store, runner, owed.row, size=count_stored_bytes(owed.row), read=read)
-        if (file := await upload.run(owed.after, self._compression, self._leads)) is not None:
+        if (file := await upload.run(owed.after, self.compression, self.leads)) is not None:
             await self._finish_file(replace(file, origin=owed.origin))
 
     async def _finish_file(self, file: ArchivedFile) -> None:
@@ -507,17 +492,17 @@ class Archiver:
         # archive.
         file = ArchivedFile.decode(entry, file.catalogue_entry_key)
         try:
-            await self._runner(self._store.put, file.catalogue_entry_key, entry)
+            await self.runner(self._store.put, file.catalogue_entry_key, entry)
         except ArchiveObjectConflictError:
             # The catalogue entry already exists, because an earlier leader wrote it or the reply to our own earlier
             # attempt was lost. Accept it if the binlog file's SHA-256 matches; other fields may differ with the kingbus
             # version or compression.
-            stored = await self._runner(self._store.get, file.catalogue_entry_key, 0, CATALOGUE_ENTRY_BYTES_MAX)
+            stored = await self.runner(self._store.get, file.catalogue_entry_key, 0, CATALOGUE_ENTRY_BYTES_MAX)
             found = ArchivedFile.decode(stored, file.catalogue_entry_key)
             if found.sha256 != file.sha256:
                 raise
             file = found
-        self._catalogue.update_cache([(file.catalogue_entry_key, file)])
+        self.catalogue.update_cache([(file.catalogue_entry_key, file)])
 
 
 def _is_same_file(file: ArchivedFile, row: FileRow) -> bool:

@@ -16,11 +16,10 @@ import trio
 
 from kingbus.archive.errors import ArchiveError, ArchiveObjectConflictError, ArchiveStorageError, DamagedObjectError
 from kingbus.archive.files.backup_lists import BackupList, find_backup_list_keys, next_backup_list_key, read_backup_list
-from kingbus.archive.node.archiver import CATALOGUE_REFRESH_SECONDS
+from kingbus.archive.node.archiver import CATALOGUE_REFRESH_SECONDS, Archiver
 from kingbus.archive.store import Store
 from kingbus.base.log import get_logger
 from kingbus.cluster.node.machine import ThreadRunner
-from kingbus.relay.log.channel_log import ChannelBinlogReader
 
 BACKUP_LIST_WRITE_WAIT_SECONDS_MAX: Final = 3.0
 """How long a request that registers or unregisters a backup waits for the updated list of backups to be written to the
@@ -41,10 +40,9 @@ class BackupListArchiver:
     `has_former_key` is a blocking function that returns whether an archive object is still encrypted with an old key.
     """
 
-    log: ChannelBinlogReader
+    archiver: Archiver
     store: Store
     runner: ThreadRunner
-    leads: Callable[[], bool]
     has_former_key: Callable[[str], bool] = lambda _: False
     _lock: trio.Lock = field(default_factory=trio.Lock, init=False)
     _written: BackupList | None = field(default=None, init=False)
@@ -55,7 +53,7 @@ class BackupListArchiver:
         """On the leader, update the archive's list of registered backups if the backups have changed. Also recheck the
         list at regular intervals, because a delayed write from a former leader may have left a stale list.
         """
-        if not self.leads():
+        if not self.archiver.leads():
             self._compare_at = -math.inf
         elif trio.current_time() >= self._compare_at or self._written != self._build_current_backup_list():
             await self.step()
@@ -83,13 +81,13 @@ class BackupListArchiver:
         date. Raises ArchiveError.
         """
         async with self._lock:
-            if not self.log.state.has_final_server_ids:
+            if not self.archiver.log.state.has_final_server_ids:
                 return
             self._compare_at = -math.inf
             keys, found = await self._read_newest_backup_list()
             current = self._build_current_backup_list()
             is_due = found != current or await self.runner(self.has_former_key, keys[-1])
-            if is_due and self.leads():
+            if is_due and self.archiver.leads():
                 try:
                     await self.runner(self._write_backup_list, current, keys)
                 except ArchiveObjectConflictError:
@@ -111,7 +109,7 @@ class BackupListArchiver:
             await self._read_newest_backup_list()
 
     def _build_current_backup_list(self) -> BackupList:
-        state = self.log.state
+        state = self.archiver.log.state
         return BackupList(
             backups_by_name=state.backups,
             writer_cluster_identity=state.drawn_identity,
@@ -129,7 +127,7 @@ class BackupListArchiver:
         found = await self.runner(read_backup_list, self.store, keys[-1])
         if isinstance(found, DamagedObjectError):
             return keys, None
-        if found.writer_cluster_identity != self.log.state.drawn_identity:
+        if found.writer_cluster_identity != self.archiver.log.state.drawn_identity:
             raise ArchiveObjectConflictError(
                 f"{keys[-1]} in the archive {self.store.display_location} lists the backups of another cluster, so "
                 "this cluster deletes no archived files there"

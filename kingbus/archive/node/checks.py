@@ -13,7 +13,6 @@ import trio
 
 from kingbus.archive.errors import ArchiveStorageError, DamagedObjectError
 from kingbus.archive.files.archived_file import ArchivedFile
-from kingbus.archive.files.catalogue import ArchivedFileCatalogue
 from kingbus.archive.files.verify import (
     ArchivedFileVerifier,
     ArchiveFault,
@@ -22,10 +21,10 @@ from kingbus.archive.files.verify import (
     index_files_by_name,
     was_deleted_or_replaced,
 )
+from kingbus.archive.node.archiver import Archiver
 from kingbus.archive.node.extended_log import BinlogStateWithArchive
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.relay.log.channel_log import ChannelBinlogReader
 
 PART_SECONDS: Final = 5.0
 """How long one `kingbus archive verify` request keeps checking an archived file before it replies.
@@ -44,25 +43,20 @@ class ChunkVerificationResult:
     problem: str = ""
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class ArchiveVerifier:
     """Verifies the archived binlog files, and the catalogue that lists them with their checksums.
 
     `refresh` is a callback that reloads the catalogue from the archive's storage.
     """
 
-    def __init__(
-        self,
-        *,
-        log: ChannelBinlogReader,
-        catalogue: ArchivedFileCatalogue,
-        runner: ThreadRunner,
-        refresh: Callable[[], Awaitable[None]],
-    ) -> None:
-        self._log = log
-        self._state = BinlogStateWithArchive(lambda: log.state, catalogue)
-        self._catalogue = catalogue
-        self._runner = runner
-        self._refresh = refresh
+    archiver: Archiver
+    runner: ThreadRunner
+    refresh: Callable[[], Awaitable[None]]
+
+    def __post_init__(self) -> None:
+        self._log, self._catalogue = self.archiver.log, self.archiver.catalogue
+        self._state = BinlogStateWithArchive(lambda: self._log.state, self._catalogue)
         self._one = trio.Lock()
         self._running: ArchivedFileVerifier | None = None
 
@@ -90,8 +84,8 @@ class ArchiveVerifier:
         reveals, such as missing files. Raises ArchiveStorageError.
         """
         async with self._one:
-            await self._refresh()
-            faults = await self._runner(lambda: list(find_catalogue_faults(self._catalogue)))
+            await self.refresh()
+            faults = await self.runner(lambda: list(find_catalogue_faults(self._catalogue)))
             files = self._catalogue.files()
             return files, [*faults, *find_gap_before_local_log(files, self._log.state.files)]
 
@@ -112,10 +106,10 @@ class ArchiveVerifier:
         size, end = 0, trio.current_time() + PART_SECONDS
         try:
             while not running.is_done and (not size or trio.current_time() < end):
-                size += await self._runner(running.read, self._catalogue)
+                size += await self.runner(running.read, self._catalogue)
         except (DamagedObjectError, ArchiveStorageError) as error:
             self._running = None
-            await self._refresh()
+            await self.refresh()
             if was_deleted_or_replaced(self._catalogue, running.file):
                 is_there = running.file.row.served_name in index_files_by_name(self._catalogue.files())
                 return ChunkVerificationResult(size=size, next_chunk=0 if is_there else None)

@@ -23,10 +23,10 @@ from kingbus.archive.files.archived_file import (
     object_key_for_catalogue_entry,
 )
 from kingbus.archive.files.backup_lists import PLACEHOLDER_BACKUP_NAME, UNKNOWN_BACKUPS_WARNING
-from kingbus.archive.files.catalogue import ArchivedFileCatalogue
 from kingbus.archive.files.chunks import FILE_SUFFIX_BY_COMPRESSION
 from kingbus.archive.files.pieces import PARTIAL_UPLOADS_KEY_PREFIX, group_partial_uploads_by_file
-from kingbus.archive.node.archiver import CATALOGUE_REFRESH_SECONDS
+from kingbus.archive.node.archiver import CATALOGUE_REFRESH_SECONDS, Archiver
+from kingbus.archive.node.backup_mirror import BackupListArchiver
 from kingbus.archive.node.keep_policy import (
     RetentionLimitExceededReport,
     RetentionLimits,
@@ -39,7 +39,6 @@ from kingbus.base.log import get_logger
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.mysql.servers.copies import Losses
-from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.state.recoveries import iter_files_needed_by_recoveries
 
 CLEANUP_POLL_SECONDS: Final = 5.0
@@ -106,24 +105,22 @@ class _DeletionGracePeriods:
 class ArchiveCleaner:
     """Deletes binlog files from the archive once they exceed the configured age or size limit.
 
-    `refresh` reloads the archive's catalogue of files. `read` returns the names or object keys of the files that any
-    cluster member is reading, or None if that is unknown at the moment. `require_own` raises an ArchiveError if the
-    archive lists backups that this cluster does not know. Files and uploads are old only by `proven_time`.
+    `read` returns the names or object keys of the files that any cluster member is reading, or None if that is unknown
+    at the moment. Nothing is deleted if `backups` finds that the archive lists backups that this cluster does not know.
+    Files and uploads are old only by `proven_time`.
     """
 
-    log: ChannelBinlogReader
-    catalogue: ArchivedFileCatalogue
+    archiver: Archiver
     runner: ThreadRunner
-    leads: Callable[[], bool]
-    refresh: Callable[[], Awaitable[None]]
     read: Callable[[], Awaitable[set[str] | None]]
-    require_own: Callable[[], Awaitable[None]]
+    backups: BackupListArchiver
     keep: RetentionLimits
     proven_time: Callable[[], float]
     clock: Callable[[], float] = time.time
 
     def __post_init__(self) -> None:
-        self._store = self.catalogue.store
+        self._log, self._catalogue = self.archiver.log, self.archiver.catalogue
+        self._store = self._catalogue.store
         self._has_warned_of_unknown = False
         self._excess: RetentionLimitExceededReport | None = None
         self._excess_since = 0.0
@@ -142,7 +139,7 @@ class ArchiveCleaner:
         `OVER_LIMIT_REPORT_DELAY_SECONDS`; otherwise None. Always None on a Raft follower, because only the leader
         deletes files.
         """
-        if self._excess is None or not self.leads():
+        if self._excess is None or not self.archiver.leads():
             return None
         return self._excess if trio.current_time() >= self._excess_since + OVER_LIMIT_REPORT_DELAY_SECONDS else None
 
@@ -162,18 +159,18 @@ class ArchiveCleaner:
         Raises ArchiveError.
         """
         now = self.proven_time()
-        is_known = self.catalogue.read_at is not None and bool(self.log.state.files)
+        is_known = self._catalogue.read_at is not None and bool(self._log.state.files)
         if is_known and not self.keep.has_no_limits:
             # Raft followers also track how long ago files were removed from the archive's catalogue. A follower that
             # becomes the leader can then delete the files' data without waiting out the delay again.
             self._start_deletion_grace_periods()
-        if not is_known or not self.leads():
+        if not is_known or not self.archiver.leads():
             self._swept_before, self._swept_at, self._excess = 0, -math.inf, None
             return False
         await self._abort_abandoned_uploads()
         if self.keep.has_no_limits:
             return False
-        has_unknown_backups = PLACEHOLDER_BACKUP_NAME in self.log.state.backups
+        has_unknown_backups = PLACEHOLDER_BACKUP_NAME in self._log.state.backups
         if has_unknown_backups and not self._has_warned_of_unknown:
             _log.warning(UNKNOWN_BACKUPS_WARNING)
         self._has_warned_of_unknown = has_unknown_backups
@@ -184,16 +181,16 @@ class ArchiveCleaner:
             return False
         # Delete nothing while some old archived files cannot be decrypted. Those files would remain, and deleting newer
         # ones would leave a hole in the binlog history.
-        if self.catalogue.locked:
+        if self._catalogue.locked:
             await self._record_over_limit_reason(now, ())
             return False
         is_held_up = False
         names: Collection[str] | None = ()
         if await self._find_deletable_files(now):
-            await self.require_own()
+            await self.backups.require_list_from_this_cluster()
             # Reload the list of archived files, because a previous Raft leader may already have deleted the expired
             # files.
-            await self.refresh()
+            await self.archiver.reload_catalogue()
             names = await self._files_being_read()
             files = await self._find_deletable_files(now, names) if names is not None else []
             await self._delete_catalogue_entries(files)
@@ -225,7 +222,7 @@ class ArchiveCleaner:
         return None if read is None else {_binlog_name_from_key(each) for each in read}
 
     async def _find_deletable_files(self, now: float, read: Collection[str] = ()) -> list[ArchivedFile]:
-        state, files = self.log.state, self.catalogue.entries()
+        state, files = self._log.state, self._catalogue.entries()
         if self._find_recovery_needing_oldest_file(files):
             return []
         decide = partial(
@@ -244,7 +241,7 @@ class ArchiveCleaner:
         """Return the name of an active point-in-time recovery that needs the oldest archived binlog file, which must
         therefore not be deleted. Return "" if there is no such recovery.
         """
-        needs = iter_files_needed_by_recoveries(self.log.state.users, [each.row for each in files[:1]], 0)
+        needs = iter_files_needed_by_recoveries(self._log.state.users, [each.row for each in files[:1]], 0)
         return next((need.replica for need in needs), "")
 
     async def _record_over_limit_reason(self, now: float, read: Collection[str] | None) -> None:
@@ -254,9 +251,9 @@ class ArchiveCleaner:
         `read` holds the names of the files that cluster members are reading, or is None if a member has not reported
         its files.
         """
-        state, files = self.log.state, self.catalogue.entries()
+        state, files = self._log.state, self._catalogue.entries()
         obstacle: tuple[RetentionReason, str] | None = None
-        if self.catalogue.locked:
+        if self._catalogue.locked:
             obstacle = "key", ""
         elif recovery := self._find_recovery_needing_oldest_file(files):
             obstacle = "recovery", recovery
@@ -280,10 +277,10 @@ class ArchiveCleaner:
 
     async def _delete_catalogue_entries(self, files: list[ArchivedFile]) -> None:
         for file in files[:CATALOGUE_DELETIONS_PER_ROUND]:
-            if not self.leads():
+            if not self.archiver.leads():
                 return
             await self.runner(self._store.delete, file.catalogue_entry_key)
-            self.catalogue.update_cache([(file.catalogue_entry_key, None)])
+            self._catalogue.update_cache([(file.catalogue_entry_key, None)])
             metrics.ARCHIVE_DELETED_FILES.inc()
             _log.info("deleted a file from the archive", file=file.row.served_name)
 
@@ -291,13 +288,13 @@ class ArchiveCleaner:
         """Start the waiting period for binlog files that were just removed from the archive's index. Their data is
         deleted only afterwards, when no node can begin reading them any more.
         """
-        files = self.catalogue.entries()
-        oldest = min(files[0].row.ordinal, self.log.state.files[0].ordinal) if files else 0
+        files = self._catalogue.entries()
+        oldest = min(files[0].row.ordinal, self._log.state.files[0].ordinal) if files else 0
         self._grace.update_for_oldest_file(oldest, trio.current_time())
 
     async def _delete_orphaned_objects(self) -> None:
-        await self.require_own()
-        await self.refresh()
+        await self.backups.require_list_from_this_cluster()
+        await self.archiver.reload_catalogue()
         names = await self._files_being_read()
         if names is None:
             return
@@ -305,7 +302,7 @@ class ArchiveCleaner:
         self._start_deletion_grace_periods()
         swept_before = self._grace.over_before
         for key, row in self._find_deletable_orphaned_objects(objects):
-            if not self.leads():
+            if not self.archiver.leads():
                 return
             if row.served_name in names:
                 swept_before = min(swept_before, row.ordinal)
@@ -332,7 +329,7 @@ class ArchiveCleaner:
         name that this relay has never used are ignored.
         """
         for key, name in objects.items():
-            ordinal = self.log.state.names_used.ordinal(name)
+            ordinal = self._log.state.names_used.ordinal(name)
             if 0 < ordinal < self._grace.over_before:
                 yield key, FileRow(ordinal=ordinal, served_name=name)
 

@@ -10,7 +10,7 @@ statements.
 import math
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
@@ -18,7 +18,7 @@ import trio
 
 from kingbus.archive.errors import ArchiveStorageError, DamagedObjectError
 from kingbus.archive.files.archived_file import ArchivedFile
-from kingbus.archive.files.catalogue import ArchivedFileCatalogue
+from kingbus.archive.node.archiver import Archiver
 from kingbus.archive.node.extended_log import BinlogReaderWithArchive, BinlogStateWithArchive
 from kingbus.base import metrics
 from kingbus.base.backoff import ExponentialBackoff
@@ -27,7 +27,6 @@ from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.mysql.protocol import errors
-from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.log.ended_log import PointInTimeState
 from kingbus.relay.replicas.dump.dump import run_binlog_dump
 from kingbus.relay.replicas.dump.gtid_start import complete_connector_gtids
@@ -61,35 +60,24 @@ was loaded less than this many seconds ago.
 _log = get_logger("archive")
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class ArchiveAwareBinlogDumper:
     """Streams binlog events to replicas, from the archive if the node has already purged the requested files, and
     otherwise from the local files.
-
-    `refresh` reloads the list of archived files, and may raise ArchiveStorageError.
     """
 
-    def __init__(
-        self,
-        *,
-        log: ChannelBinlogReader,
-        catalogue: ArchivedFileCatalogue,
-        runner: ThreadRunner,
-        refresh: Callable[[], Awaitable[None]],
-        dumper: BinlogDumpRunner,
-        identity: ServerIdProvider,
-        retry_for_seconds: float = STORE_RETRY_TIMEOUT_SECONDS,
-    ) -> None:
-        self._log = log
-        self._catalogue = catalogue
-        self._runner = runner
-        self._refresh = refresh
-        self._dumper = dumper
-        self._identity = identity
+    archiver: Archiver
+    runner: ThreadRunner
+    dumper: BinlogDumpRunner
+    identity: ServerIdProvider
+    retry_for_seconds: float = STORE_RETRY_TIMEOUT_SECONDS
+
+    def __post_init__(self) -> None:
+        self._log, self._catalogue = self.archiver.log, self.archiver.catalogue
         self._free = REPLICAS_SERVED_FROM_ARCHIVE_MAX
         self._first_file_when_listed = 1
         """The ordinal of the node's oldest file when a dump last had the archive listed."""
-        self._retry_for_seconds = retry_for_seconds
-        self.state = BinlogStateWithArchive(lambda: log.state, catalogue)
+        self.state = BinlogStateWithArchive(lambda: self._log.state, self._catalogue)
         """The binlog files and GTID sets that are offered to replicas: the node's local files plus the archived files
         before them.
         """
@@ -98,7 +86,7 @@ class ArchiveAwareBinlogDumper:
         request = replace(request, open_second_log_reader=partial(self._open_log_with_archive, request))
         if not await self._needs_archive(request):
             with self._translate_archive_errors():
-                await self._dumper(request, sink=sink, progress=progress)
+                await self.dumper(request, sink=sink, progress=progress)
             return
         if not self._free:
             raise _build_retryable_dump_refusal(
@@ -119,7 +107,7 @@ class ArchiveAwareBinlogDumper:
         progress.needs_no_local_log_file = True
         log = self._open_log_with_archive(request, passed, outlines=True)
         with self._translate_archive_errors():
-            await run_binlog_dump(log, request, sink=sink, identity=self._identity, progress=progress)
+            await run_binlog_dump(log, request, sink=sink, identity=self.identity, progress=progress)
 
     def _open_log_with_archive(
         self, request: DumpRequest, passed: Callable[[], None] = lambda: None, *, outlines: bool = False
@@ -127,7 +115,7 @@ class ArchiveAwareBinlogDumper:
         return BinlogReaderWithArchive(
             self._log,
             self._catalogue,
-            refresh=partial(self._read_archive_with_retries, self._refresh, request),
+            refresh=partial(self._read_archive_with_retries, self.archiver.reload_catalogue, request),
             fetch=partial(self._fetch_archived_chunk, request),
             passed=passed,
             outlines=outlines,
@@ -175,7 +163,7 @@ class ArchiveAwareBinlogDumper:
         for _ in range(0 if self._is_catalogue_fresh() and not self._is_catalogue_behind_purge() else 2):
             first = self._log.state.files[0].ordinal
             try:
-                await self._read_archive_with_retries(self._refresh, request)
+                await self._read_archive_with_retries(self.archiver.reload_catalogue, request)
             except ArchiveStorageError as error:
                 raise _build_retryable_dump_refusal(f"the archive cannot be reached: {error}") from error
             self._first_file_when_listed = max(first, self._first_file_when_listed)
@@ -227,7 +215,7 @@ class ArchiveAwareBinlogDumper:
         return at is not None and trio.current_time() - at < CATALOGUE_CACHE_SECONDS
 
     def _starts_in_archive(self, request: DumpRequest) -> bool:
-        session = DumpSession(request, server_id=self._identity.server_id)
+        session = DumpSession(request, server_id=self.identity.server_id)
         end = request.end
         try:
             found = session.start(self.state if end is None else PointInTimeState(lambda: self.state, end))
@@ -241,7 +229,7 @@ class ArchiveAwareBinlogDumper:
 
     async def _fetch_archived_chunk(self, request: DumpRequest, file: ArchivedFile, number: int) -> bytes:
         async def once() -> bytes:
-            return await self._runner(file.read_chunk, self._catalogue.store, number)
+            return await self.runner(file.read_chunk, self._catalogue.store, number)
 
         return await self._read_archive_with_retries(once, request)
 
@@ -249,7 +237,7 @@ class ArchiveAwareBinlogDumper:
         """Run an archive read for a replica, retrying after each ArchiveStorageError. Re-raise the error once the retry
         timeout or the replica's heartbeat period would be exceeded.
         """
-        timeout = min(self._retry_for_seconds, request.heartbeat_period_s or math.inf)
+        timeout = min(self.retry_for_seconds, request.heartbeat_period_s or math.inf)
         give_up_at = trio.current_time() + timeout
         backoff = ExponentialBackoff(READ_RETRY_DELAY_SECONDS_MIN, READ_RETRY_DELAY_SECONDS_MAX)
         while True:

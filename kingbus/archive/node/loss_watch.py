@@ -26,7 +26,6 @@ from kingbus.base.files import replace_file_atomically
 from kingbus.base.log import get_logger
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.state.backup_needs import build_needed_gtids_lister
 from kingbus.relay.state.backups import RegisteredBackup
 
@@ -48,11 +47,9 @@ class LossWatch:
     transactions that neither log nor archive can serve, and `limits` the limits of all members.
     """
 
-    log: ChannelBinlogReader
     archiver: Archiver
     store: Store
     runner: ThreadRunner
-    leads: Callable[[], bool]
     purged: Callable[[], GtidSet]
     keep: RetentionLimits
     limits: Callable[[], Iterable[RetentionLimits]]
@@ -61,7 +58,7 @@ class LossWatch:
     clock: Callable[[], float] = time.time
 
     def __post_init__(self) -> None:
-        self._catalogue = self.archiver.catalogue
+        self._log, self._catalogue = self.archiver.log, self.archiver.catalogue
         self._settings = f"{self.store.display_location} {self.keep.age_seconds_max} {self.keep.size}"
         self._record: ArchiveRecord | None = None
         self._read_at: float | None = None
@@ -82,24 +79,24 @@ class LossWatch:
 
     async def step(self) -> None:
         """Judge the archive, if the catalogue has been read or the noted backups have changed since the last time."""
-        if not self.leads():
+        if not self.archiver.leads():
             self._has_led, self.incomplete = False, {}
-        if self.archiver.catalogue_read_error or not self.log.state.files:
+        if self.archiver.catalogue_read_error or not self._log.state.files:
             return
         if self._catalogue.read_at != self._read_at:
             self._read_at = self._catalogue.read_at
-            if self.leads() and not self._has_led:
+            if self.archiver.leads() and not self._has_led:
                 self._has_led = True
                 self.hurry()
             await self._survey_if_due()
-        elif self._judged_backups == self.log.state.backups:
+        elif self._judged_backups == self._log.state.backups:
             return
-        if not self.archiver.catalogue_read_error and self.log.state.files:
+        if not self.archiver.catalogue_read_error and self._log.state.files:
             await self._judge()
 
     async def _survey_if_due(self) -> None:
         is_repairable = max(self._catalogue.without_object, default=-1) >= self._first_held()
-        is_awaited = is_repairable or (self.leads() and bool(self.lost or self._read_error))
+        is_awaited = is_repairable or (self.archiver.leads() and bool(self.lost or self._read_error))
         if trio.current_time() < self._surveyed_at + (QUICK_SURVEY_SECONDS if is_awaited else self.survey_seconds):
             return
         with suppress(ArchiveError):  # The readings of the catalogue report a store that fails.
@@ -112,7 +109,7 @@ class LossWatch:
                 _log.warning("archived files are missing from the store", files=len(new))
             self._catalogue.without_object = missing
             files = [file for file in self._catalogue.entries() if file.row.ordinal not in missing]
-            error = await self.runner(self._read_old_file, files) if files and self.leads() else ""
+            error = await self.runner(self._read_old_file, files) if files and self.archiver.leads() else ""
             self.unreadable, self._read_error = error if self._read_error else "", error
             self._surveyed_at = trio.current_time()
 
@@ -137,11 +134,11 @@ class LossWatch:
         return ""
 
     def _first_held(self) -> int:
-        oldest = self.log.state.files[0]
+        oldest = self._log.state.files[0]
         return oldest.ordinal + bool(oldest.cut_position)
 
     async def _judge(self) -> None:
-        state, now = self.log.state, self.clock()
+        state, now = self._log.state, self.clock()
         backups = self._judged_backups = dict(state.backups)
         list_needed = build_needed_gtids_lister(state, self.purged()) if backups else lambda _: GtidSet()
         without_object = frozenset(self._catalogue.without_object)

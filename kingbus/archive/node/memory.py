@@ -58,20 +58,20 @@ class Remembered:
         return cls(location=location)
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class ArchiveMemory:
     """Follows the log and the catalogue, and remembers the files that leave the log without being archived.
 
     It asks nothing of the store. `runner` must not be shared with requests to the store, which may hang.
     """
 
-    def __init__(
-        self, *, log: ChannelBinlogReader, catalogue: ArchivedFileCatalogue, runner: ThreadRunner, file: Path
-    ) -> None:
-        self._log = log
-        self._catalogue = catalogue
-        self._runner = runner
-        self._file = file
-        self.now = self._saved = Remembered.read(file, catalogue.store.display_location)
+    log: ChannelBinlogReader
+    catalogue: ArchivedFileCatalogue
+    runner: ThreadRunner
+    file: Path
+
+    def __post_init__(self) -> None:
+        self.now = self._saved = Remembered.read(self.file, self.catalogue.store.display_location)
         self._described: dict[int, OwedFile] = {}
         """The unarchived files that the log still has. A follower learns of a purge only once they are gone."""
         self._uncut: dict[int, FileRow] = {}
@@ -81,7 +81,7 @@ class ArchiveMemory:
     def list_owed(self) -> list[OwedFile]:
         """Return the files that neither the log nor the archive has, oldest first."""
         owed = self.now.owed
-        return [owed[at] for at in sorted(owed) if not self._is_held(at) and self._catalogue.file(at) is None]
+        return [owed[at] for at in sorted(owed) if not self._is_held(at) and self.catalogue.file(at) is None]
 
     def add(self, files: Iterable[OwedFile]) -> None:
         if new := {each.row.ordinal: each for each in files if each.row.ordinal not in self.now.owed}:
@@ -94,18 +94,18 @@ class ArchiveMemory:
 
     async def step(self) -> None:
         """Note what has been archived and purged since the last step."""
-        if files := self._log.state.files:
+        if files := self.log.state.files:
             ends = files[0].ordinal, files[0].cut_position, files[-1].ordinal
-            seen = ends, len(self._catalogue), self._catalogue.read_at, len(self._described)
+            seen = ends, len(self.catalogue), self.catalogue.read_at, len(self._described)
             if seen != self._last_seen:
                 self._last_seen = seen
                 self._update()
-        if not self.now.is_written and self._catalogue.last_archived_position() is not None:
+        if not self.now.is_written and self.catalogue.last_archived_position() is not None:
             self.now = replace(self.now, is_written=True)
         await self._save()
 
     def _update(self) -> None:
-        state, catalogue = self._log.state, self._catalogue
+        state, catalogue = self.log.state, self.catalogue
         self.add(each for at, each in self._described.items() if not self._is_held(at))
         self._described = {
             at: it for at, it in self._described.items() if state.file(at) and not self._is_archived(it.row)
@@ -131,20 +131,20 @@ class ArchiveMemory:
                 await self._save()
 
     def _is_held(self, ordinal: int) -> bool:
-        row = self._log.state.file(ordinal)
+        row = self.log.state.file(ordinal)
         return row is not None and not row.cut_position
 
     def _is_archived(self, row: FileRow) -> bool:
-        return row.ordinal <= self.now.archived_through if self._catalogue.read_at is None else self._has_entry(row)
+        return row.ordinal <= self.now.archived_through if self.catalogue.read_at is None else self._has_entry(row)
 
     def _has_entry(self, row: FileRow) -> bool:
-        catalogue = self._catalogue
+        catalogue = self.catalogue
         return (
             catalogue.get_whole_file(row.ordinal) is not None or object_key_for_catalogue_entry(row) in catalogue.locked
         )
 
     def _iter_undescribed(self) -> Iterable[FileRow]:
-        for row in self._log.state.files:
+        for row in self.log.state.files:
             is_known = row.ordinal in self._described or self._is_archived(row)
             if row.closed and not is_known and (not row.cut_position or row.ordinal in self._uncut):
                 yield row
@@ -152,14 +152,14 @@ class ArchiveMemory:
     def _describe(self, rows: Iterable[FileRow]) -> None:
         for row in rows:
             uncut = self._uncut[row.ordinal] if row.cut_position else None
-            self._described[row.ordinal] = OwedFile.from_relay_state(self._log.state, row, uncut)
+            self._described[row.ordinal] = OwedFile.from_relay_state(self.log.state, row, uncut)
 
     async def _save(self) -> None:
         if self.now != self._saved:
-            await self._runner(self._write)
+            await self.runner(self._write)
 
     def _write(self) -> None:
         now = self.now
         with suppress(OSError):  # A full disk has its own problem, and the next step tries again.
-            replace_file_atomically(self._file, now.encode(), mode=0o640)
+            replace_file_atomically(self.file, now.encode(), mode=0o640)
             self._saved = now

@@ -112,38 +112,29 @@ def _first_stored_offset(row: FileRow) -> int:
     return cut + FIRST_EVENT_POSITION if row.cut_position else 0
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class OpenBinlogFileUploader:
     """Uploads the binlog file that the source is still writing to the archive, as a series of small byte ranges
     (pieces).
 
     `has` returns whether a file is already archived as a single object, `refresh` reloads the list of archived files,
     and `leads` returns whether this node is the leader and should upload now.
+
+    `every` is the interval between uploads in seconds. With None nothing is uploaded, but obsolete partial
+    uploads are still deleted.
     """
 
-    def __init__(
-        self,
-        *,
-        log: ChannelBinlogReader,
-        catalogue: ArchivedFileCatalogue,
-        runner: ThreadRunner,
-        leads: Callable[[], bool],
-        has: Callable[[FileRow], bool],
-        refresh: Callable[[], Awaitable[None]],
-        compression: str,
-        every: float | None,
-    ) -> None:
-        """Set up the incremental upload of the open binlog file. `every` is the interval between uploads in seconds.
-        With None nothing is uploaded, but obsolete partial uploads are still deleted.
-        """
-        self._log = log
-        self._catalogue = catalogue
-        self._store = catalogue.store
-        self._runner = runner
-        self._leads = leads
-        self._has = has
-        self._refresh = refresh
-        self._compression = compression
-        self._every = every
+    log: ChannelBinlogReader
+    catalogue: ArchivedFileCatalogue
+    runner: ThreadRunner
+    leads: Callable[[], bool]
+    has: Callable[[FileRow], bool]
+    refresh: Callable[[], Awaitable[None]]
+    compression: str
+    every: float | None
+
+    def __post_init__(self) -> None:
+        self._store = self.catalogue.store
         self._is_current = False
         """Whether this node has reloaded the list of archived files since it became the Raft leader, and so knows what
         the previous leader uploaded.
@@ -163,9 +154,9 @@ class OpenBinlogFileUploader:
 
     def position_in(self, row: FileRow) -> int:
         """Return the position up to which a file's pieces are archived, or 0 if none can follow."""
-        known = self._catalogue.get_partially_archived_file(row.ordinal)
+        known = self.catalogue.get_partially_archived_file(row.ordinal)
         size = 0 if known is None else known.size
-        if self._every is None or _first_stored_offset(row) > size:
+        if self.every is None or _first_stored_offset(row) > size:
             return 0
         return max(FIRST_EVENT_POSITION, row.end_position - (_bytes_received(row) - size))
 
@@ -173,7 +164,7 @@ class OpenBinlogFileUploader:
         """Upload the new bytes of the open binlog file if an upload is due, and delete the partial uploads that larger
         objects have replaced. Does nothing on a follower. Raises ArchiveError.
         """
-        if not self._leads():
+        if not self.leads():
             self._is_current = False
             self._compared.clear()
             self._not_needed.clear()
@@ -181,16 +172,16 @@ class OpenBinlogFileUploader:
         if not self._is_current:
             # This node has just become the Raft leader. Reload the list of archived files, because the previous leader
             # may have uploaded more of the current binlog file.
-            await self._refresh()
+            await self.refresh()
             self._is_current = True
-        if self._every is not None:
-            await self._upload_due_pieces(self._every)
+        if self.every is not None:
+            await self._upload_due_pieces(self.every)
         await self._delete_replaced_partial_uploads()
 
     async def _upload_due_pieces(self, every: float) -> None:
         follows = False
-        for row in [row for row in self._log.state.files if not self._has(row)]:
-            known = self._catalogue.get_partially_archived_file(row.ordinal)
+        for row in [row for row in self.log.state.files if not self.has(row)]:
+            known = self.catalogue.get_partially_archived_file(row.ordinal)
             if _first_stored_offset(row) > (known.size if known is not None else 0):
                 # Skip this binlog file: its beginning was purged locally before it was archived, so the upload cannot
                 # continue where the archived part ends.
@@ -221,7 +212,7 @@ class OpenBinlogFileUploader:
         if not self._is_upload_due(row, missing):
             return False
         began = trio.current_time()
-        held = _BinlogFileMetadataSnapshot.from_relay_state(self._log.state, row, known)
+        held = _BinlogFileMetadataSnapshot.from_relay_state(self.log.state, row, known)
         # Continue the upload at the end of the last completely archived transaction. If the archive already has parts
         # of the next transaction, those parts are compared with the local binlog file.
         written = await self._upload_bytes_from_offset(there, held, pieces)
@@ -230,7 +221,7 @@ class OpenBinlogFileUploader:
         if not row.closed:
             self._next_at = began + every
         self._compared.add(row.ordinal)
-        self._catalogue.update_partly_uploaded_file(row.ordinal, held.to_archived_file(written))
+        self.catalogue.update_partly_uploaded_file(row.ordinal, held.to_archived_file(written))
         return True
 
     async def _archived_part_matches_local_file(self, known: ArchivedFile, row: FileRow) -> bool:
@@ -247,7 +238,7 @@ class OpenBinlogFileUploader:
         if is_same and known.size > size and not row.closed:
             return False
         if is_same and known.size <= size:
-            there = await self._runner(known.read_chunk, self._store, len(known.stored_chunk_sizes) - 1)
+            there = await self.runner(known.read_chunk, self._store, len(known.stored_chunk_sizes) - 1)
             start = max(known.size - len(there), _first_stored_offset(row))
             own = await self._read_local_file_range(row, start, known.size)
             is_same = there.endswith(own)
@@ -287,7 +278,7 @@ class OpenBinlogFileUploader:
             piece = BinlogPiece(held.size, held.size)
             await self._upload_piece(piece, held, pieces)
             return pieces.copy_with_partial_upload(piece)
-        first = _first_stored_offset(self._log.state.file(held.file_metadata.ordinal) or held.file_metadata)
+        first = _first_stored_offset(self.log.state.file(held.file_metadata.ordinal) or held.file_metadata)
         while (joined := pieces.plan_merge_of_partial_uploads(CHUNK_BYTES)) is not None and joined.start >= first:
             await self._upload_piece(joined, held, pieces)
             pieces = pieces.copy_with_partial_upload(joined)
@@ -297,8 +288,8 @@ class OpenBinlogFileUploader:
         """Return whether to continue the incremental upload of a binlog file. Stop if this node is no longer the
         leader, or if the file was closed with more than `CLOSED_FILE_BACKLOG_BYTES_MAX` bytes left to upload.
         """
-        has_closed = self._log.state.files[-1].ordinal != held.file_metadata.ordinal
-        return self._leads() and not (has_closed and missing > CLOSED_FILE_BACKLOG_BYTES_MAX)
+        has_closed = self.log.state.files[-1].ordinal != held.file_metadata.ordinal
+        return self.leads() and not (has_closed and missing > CLOSED_FILE_BACKLOG_BYTES_MAX)
 
     async def _upload_piece(
         self, piece: BinlogPiece, held: _BinlogFileMetadataSnapshot, pieces: BinlogPieceSet
@@ -308,14 +299,14 @@ class OpenBinlogFileUploader:
         """
         key, file = pieces.object_key(piece), held.to_archived_file(pieces)
         data = await self._read_local_file_range(held.file_metadata, piece.start, piece.end)
-        packed = await self._runner(file.encode_partial_upload, piece, data, self._compression)
+        packed = await self.runner(file.encode_partial_upload, piece, data, self.compression)
         try:
-            await self._runner(self._store.put, key, packed)
+            await self.runner(self._store.put, key, packed)
         except ArchiveObjectConflictError:
             # The object already exists: a previous leader uploaded it, or an earlier attempt succeeded but its reply
             # was lost. Accept the object if its content is identical.
-            found = await self._runner(self._store.get, key, 0, PARTIAL_UPLOAD_OBJECT_BYTES_MAX)
-            if await self._runner(decode_partial_upload_object, found, key) != data:
+            found = await self.runner(self._store.get, key, 0, PARTIAL_UPLOAD_OBJECT_BYTES_MAX)
+            if await self.runner(decode_partial_upload_object, found, key) != data:
                 raise
             return False
         metrics.ARCHIVE_UPLOADED_BYTES_TOTAL.inc(len(packed))
@@ -328,12 +319,12 @@ class OpenBinlogFileUploader:
         if start == end:
             return b""
         purged = PurgedWhileReadingError(f"{row.served_name} has been purged")
-        now = self._log.state.file(row.ordinal)
+        now = self.log.state.file(row.ordinal)
         if now is None or start < _first_stored_offset(now):
             raise purged
         cut = _bytes_received(now) - count_stored_bytes(now)
         try:
-            found = await read_chunk(self._log, row.served_name, start - cut, end - start)
+            found = await read_chunk(self.log, row.served_name, start - cut, end - start)
         except PurgedWhileReadingError:
             raise
         except KingbusError as error:
@@ -350,14 +341,14 @@ class OpenBinlogFileUploader:
             return
         self._next_tidying_at = trio.current_time() + REPLACED_UPLOAD_KEEP_SECONDS
         not_needed: set[str] = set()
-        for pieces in group_partial_uploads_by_file(await self._runner(self._store.names, PARTIAL_UPLOADS_KEY_PREFIX)):
-            entry = self._catalogue.get_whole_file(pieces.ordinal)
+        for pieces in group_partial_uploads_by_file(await self.runner(self._store.names, PARTIAL_UPLOADS_KEY_PREFIX)):
+            entry = self.catalogue.get_whole_file(pieces.ordinal)
             is_archived = entry is not None and entry.row.served_name == pieces.name
             gone = pieces.all if is_archived else pieces.list_superseded_pieces()
             not_needed.update(pieces.object_key(piece) for piece in gone)
         try:
             for key in sorted(not_needed & self._not_needed):
-                await self._runner(self._store.delete, key)
+                await self.runner(self._store.delete, key)
                 not_needed.remove(key)
         except ArchiveStorageError as error:
             if not self._has_warned:

@@ -24,7 +24,6 @@ from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.mysql.servers.connection import SourceConnection
 from kingbus.mysql.servers.errors import SourceUnreachableError
 from kingbus.mysql.servers.server_info import SourceInfo
-from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.retention.protocols import MemberRpcClient
 from kingbus.relay.source.choice.inquiry import SourceLoginParameters
 
@@ -40,11 +39,9 @@ _log = get_logger("archive")
 class Refetcher:
     """Archives the owed files, oldest first, since the source drops them in that order. `log_in` opens a connection."""
 
-    log: ChannelBinlogReader
     archiver: Archiver
     memory: ArchiveMemory
     runner: ThreadRunner
-    leads: Callable[[], bool]
     log_in: Callable[[SourceLoginParameters], Awaitable[tuple[SourceConnection, SourceInfo]]]
     transport: MemberRpcClient
     others: Callable[[], Sequence[int]]
@@ -53,7 +50,7 @@ class Refetcher:
 
     def list_due(self) -> list[OwedFile]:
         """Return the owed files that came from the present source, unless the receiver is stopped."""
-        state = self.log.state
+        state = self.archiver.log.state
         if state.source is None or state.source_config is None or not state.source_config.started:
             return []
         owed = (each for each in self.memory.list_owed() if each.row.ordinal not in self._given_up)
@@ -62,7 +59,7 @@ class Refetcher:
     async def step(self) -> bool:
         """Fetch one file, and return whether there was one. Raises KingbusError."""
         read_at = self.archiver.catalogue.read_at
-        if not self.leads() or read_at is None:
+        if not self.archiver.leads() or read_at is None:
             return False
         if read_at > self._asked_at + ASK_PAUSE_SECONDS:
             self._asked_at = read_at
@@ -81,7 +78,7 @@ class Refetcher:
         return True
 
     async def _fetch(self, file: OwedFile) -> None:
-        source, config = self.log.state.source, self.log.state.source_config
+        source, config = self.archiver.log.state.source, self.archiver.log.state.source_config
         assert source is not None
         assert config is not None
 
@@ -100,7 +97,7 @@ class Refetcher:
                 raise
             except KingbusError as error:
                 raise ArchiveError(f"{file.row.served_name} cannot be fetched again: {error.explain()}") from error
-            await self.log.pacing.pause_after_background_step(began, size)
+            await self.archiver.log.pacing.pause_after_background_step(began, size)
             return data
 
         with closing(SourceFileReader(file, open_source, is_compressed=bool(config.compression))) as reader:

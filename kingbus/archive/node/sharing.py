@@ -8,6 +8,7 @@ store, and nothing is written there. A member that does not answer is not judged
 import json
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
 import trio
@@ -30,26 +31,20 @@ EAGER_SECONDS: Final = 120.0
 """For this long after its start, a node that sees an empty archive asks the others at every step."""
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class SharingCheck:
     """Finds the members whose archive has something that this node's lacks.
 
     `others` returns the ids of the other members, and `connected` those that are up.
     """
 
-    def __init__(
-        self,
-        *,
-        archiver: Archiver,
-        keep: RetentionLimits,
-        transport: MemberRpcClient,
-        others: Callable[[], Collection[int]],
-        connected: Callable[[], Collection[int]],
-    ) -> None:
-        self._archiver = archiver
-        self._keep = keep
-        self._transport = transport
-        self._others = others
-        self._connected = connected
+    archiver: Archiver
+    keep: RetentionLimits
+    transport: MemberRpcClient
+    others: Callable[[], Collection[int]]
+    connected: Callable[[], Collection[int]]
+
+    def __post_init__(self) -> None:
         self._read_at: float | None = None
         self._eager_until: float | None = None
         self._told: dict[int, Holdings] = {}
@@ -59,7 +54,7 @@ class SharingCheck:
 
     def limits_in_cluster(self) -> list[RetentionLimits]:
         """Return the limits by which any member may delete files. They differ while a change is rolled out."""
-        return [self._keep, *(self._limits[member] for member in self._others() if member in self._limits)]
+        return [self.keep, *(self._limits[member] for member in self.others() if member in self._limits)]
 
     async def answer(self, _caller: int, body: bytes) -> bytes:
         """Tell another member what this node sees, if it knows."""
@@ -67,17 +62,17 @@ class SharingCheck:
             await self._read_anew()
         own = self._own_holdings()
         seen = None if own is None else {"files": pack_ordinals(own.files), "end": own.end}
-        return json.dumps({"seen": seen, "keep": self._keep.age_seconds_max, "keep_size": self._keep.size}).encode()
+        return json.dumps({"seen": seen, "keep": self.keep.age_seconds_max, "keep_size": self.keep.size}).encode()
 
     async def step(self) -> None:
         """Compare with each other member, if the catalogue has been read since the last comparison."""
-        catalogue, now = self._archiver.catalogue, trio.current_time()
+        catalogue, now = self.archiver.catalogue, trio.current_time()
         self._eager_until = self._eager_until or now + EAGER_SECONDS
         is_read_anew = catalogue.read_at != self._read_at
         if not is_read_anew and (now > self._eager_until or catalogue.last_archived_position() is not None):
             return
         self._read_at = catalogue.read_at
-        found = {member: await self._compare(member, is_read_anew) for member in self._others()}
+        found = {member: await self._compare(member, is_read_anew) for member in self.others()}
         self.lacking = {member: lacking for member, lacking in found.items() if lacking}
 
     async def _compare(self, member: int, is_read_anew: bool) -> Holdings:
@@ -107,21 +102,21 @@ class SharingCheck:
 
     async def _read_anew(self) -> None:
         with suppress(ArchiveStorageError):  # The archiver reports it, and the holdings become unknown.
-            await self._archiver.reload_catalogue()
+            await self.archiver.reload_catalogue()
 
     def _own_holdings(self) -> Holdings | None:
-        if self._archiver.catalogue_read_error:
+        if self.archiver.catalogue_read_error:
             return None
-        catalogue = self._archiver.catalogue
+        catalogue = self.archiver.catalogue
         end = catalogue.last_archived_position()
         return Holdings(catalogue.whole_ordinals(), NO_END if end is None else (end.ordinal, end.position))
 
     async def _ask(self, member: int, body: bytes = b"") -> Holdings | None:
-        if member not in self._connected():
+        if member not in self.connected():
             return None
         seconds = READING_SECONDS_MAX if body else ANSWER_SECONDS_MAX
         with suppress(KingbusError, ValueError, LookupError, TypeError):
-            reply = await self._transport.call(member, HOLDINGS_RPC_METHOD, body, timeout=seconds, repeatable=True)
+            reply = await self.transport.call(member, HOLDINGS_RPC_METHOD, body, timeout=seconds, repeatable=True)
             if reply.status == 200:
                 fields = json.loads(reply.body)
                 self._limits[member] = RetentionLimits(age_seconds_max=fields["keep"], size=fields["keep_size"])

@@ -150,7 +150,7 @@ class ArchiveComponents:
             runner=BlockingCallRunner(ARCHIVE_UPLOAD_THREAD_COUNT, abandoned=True),
             leads=view.leads,
             compression=archive.compression,
-            serving=archive.serve,
+            is_serving=archive.serve,
             is_encrypted=archive.encrypt is not None,
             open_every=archive.open_every,
             quiet_at=quiet_at,
@@ -164,11 +164,9 @@ class ArchiveComponents:
         )
         self._spare_runner = BlockingCallRunner(1, abandoned=True)
         self.refetcher = Refetcher(
-            log=relay,
             archiver=self.archiver,
             memory=self.memory,
             runner=self._spare_runner,
-            leads=view.leads,
             log_in=log_in,
             transport=transport,
             others=view.other_members,
@@ -184,29 +182,23 @@ class ArchiveComponents:
 
         self.reads = ArchiveReaderTracker(store=noted, dumped=in_use, transport=transport, others=view.other_members)
         self.backups = BackupListArchiver(
-            log=relay,
+            archiver=self.archiver,
             store=watched,
             runner=BlockingCallRunner(1, abandoned=True),
-            leads=view.leads,
             has_former_key=store.is_not_under_current_key,
         )
         self.archiver.also["backups"] = self.backups.sync_list_if_due
         runner = BlockingCallRunner(ARCHIVE_MAINTENANCE_THREAD_COUNT, abandoned=True)
         self._housekeeping = ArchiveCleaner(
-            log=relay,
-            catalogue=self._catalogue,
+            archiver=self.archiver,
             runner=runner,
-            leads=view.leads,
-            refresh=self.archiver.reload_catalogue,
             read=self.reads.fetch_files_read_in_cluster,
-            require_own=self.backups.require_list_from_this_cluster,
+            backups=self.backups,
             keep=self._keep,
             proven_time=proven_time,
         )
         self.archiver.also["housekeeping"] = self._housekeeping.delete_expired_files_if_due
-        self.checks = ArchiveVerifier(
-            log=relay, catalogue=self._catalogue, runner=runner, refresh=self._reload_for_verification
-        )
+        self.checks = ArchiveVerifier(archiver=self.archiver, runner=runner, refresh=self._reload_for_verification)
         self._is_directory = archive.location.directory is not None
         if self._is_directory:
             self.archiver.also["first data"] = self._look_for_first_data
@@ -218,11 +210,9 @@ class ArchiveComponents:
             connected=view.connected_member_ids,
         )
         self._losses = LossWatch(
-            log=relay,
             archiver=self.archiver,
             store=watched,
             runner=runner,
-            leads=view.leads,
             purged=self.checks.purged,
             keep=self._keep,
             limits=self.sharing.limits_in_cluster,
@@ -310,10 +300,8 @@ class ArchiveComponents:
         if not self._serves:
             return dumper
         longer = ArchiveAwareBinlogDumper(
-            log=self._relay,
-            catalogue=self._catalogue,
+            archiver=self.archiver,
             runner=BlockingCallRunner(ARCHIVE_READ_THREAD_COUNT, abandoned=True),
-            refresh=self.archiver.reload_catalogue,
             dumper=dumper,
             identity=properties,
         )

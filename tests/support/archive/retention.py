@@ -31,20 +31,12 @@ class Kept:
     def __init__(self, node: ArchivedNode, keep: RetentionLimits) -> None:
         self.node = node
         self.read: set[str] | None = set()
-        self.mirror = BackupListArchiver(
-            log=node.node.relay,
-            store=node.store,
-            runner=run_inline,
-            leads=lambda: node.leads,
-        )
+        self.mirror = BackupListArchiver(archiver=node.archiver, store=node.store, runner=run_inline)
         self.keeper = ArchiveCleaner(
-            log=node.node.relay,
-            catalogue=node.catalogue,
+            archiver=node.archiver,
             runner=run_inline,
-            leads=lambda: node.leads,
-            refresh=node.archiver.reload_catalogue,
             read=self._reads,
-            require_own=self.mirror.require_list_from_this_cluster,
+            backups=self.mirror,
             keep=keep,
             proven_time=lambda: NOW,
             clock=lambda: NOW,

@@ -30,7 +30,7 @@ async def test_archive_verify_reports_missing_and_damaged_files(pair: Pair) -> N
     del node.store.objects["files/binlog.000002"]
     browser = Browser(pair.n2)
     pair.n2.operations.archive._checks = ArchiveVerifier(
-        log=node.node.relay, catalogue=node.catalogue, runner=run_inline, refresh=node.archiver.reload_catalogue
+        archiver=node.archiver, runner=run_inline, refresh=node.archiver.reload_catalogue
     )
     found = await browser.data("POST", VERIFY)
     assert [file["name"] for file in found["files"]] == [f"binlog.00000{at}" for at in (1, 2, 3)]

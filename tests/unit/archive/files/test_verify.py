@@ -120,9 +120,7 @@ async def test_incremental_verify_on_a_node_detects_a_wrong_file_checksum(
     """And finds a wrong sum of the whole file also over several questions."""
     monkeypatch.setattr(checking, "PART_SECONDS", 0)
     node = await whole(monkeypatch)
-    checks = ArchiveVerifier(
-        log=node.node.relay, catalogue=node.catalogue, runner=run_inline, refresh=node.archiver.reload_catalogue
-    )
+    checks = ArchiveVerifier(archiver=node.archiver, runner=run_inline, refresh=node.archiver.reload_catalogue)
     files, faults = await checks.files()
     assert (len(files), faults) == (3, [])
     node.purge(3)

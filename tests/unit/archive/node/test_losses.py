@@ -26,16 +26,11 @@ class Watched:
         node = self.node = ArchivedNode(like.node, store=like.store)
         self.now = NOW
         self.limits = [keep]
-        log = node.node.relay
-        checks = ArchiveVerifier(
-            log=log, catalogue=node.catalogue, runner=run_inline, refresh=node.archiver.reload_catalogue
-        )
+        checks = ArchiveVerifier(archiver=node.archiver, runner=run_inline, refresh=node.archiver.reload_catalogue)
         self.watch = LossWatch(
-            log=log,
             archiver=node.archiver,
             store=node.store,
             runner=run_inline,
-            leads=lambda: node.leads,
             purged=checks.purged,
             keep=keep,
             limits=lambda: self.limits,
