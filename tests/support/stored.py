@@ -13,7 +13,7 @@ from typing import Any, Self
 import pymysql
 import yaml
 
-from kingbus.archive.node.losses import ArchiveRecord
+from kingbus.archive.node.loss_watch import ArchiveRecord
 from kingbus.base.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.cli.binlog.file_sources import DataDirectoryBinlogFiles
 from kingbus.cluster.storage.layout import ARCHIVE_RECORD_FILE

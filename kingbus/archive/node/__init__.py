@@ -7,13 +7,13 @@
 | `routes`, `backups` | the operations on the archive, and on the list of backups |
 | `archiver`, `piece_writer` | copying closed files, and the open one |
 | `memory`, `owed` | what a node remembers of its archive, such as the files that were purged too early |
-| `refetch`, `source_file` | fetching those files from the source again |
+| `refetch` | fetching those files from the source again |
 | `extended_log` | archived files as batches, before those of the node's own log |
 | `dumper`, `reads` | dumps from both, and the files that are being read |
-| `cleanup`, `keep_policy`, `over_limit` | deleting old files, and why some stay beyond the limit |
+| `cleanup`, `keep_policy` | deleting old files, and why some stay beyond the limit |
 | `backup_mirror` | copying the lists of backups and filtered replicas to the archive |
 | `checks`, `key_watch` | checks of the archive, and of its keys |
 | `sharing`, `holdings` | whether all members see one archive |
-| `loss_watch`, `losses` | files that the archive has lost, and backups that needed them |
-| `self_check_problems` | the problems that those two checks raise |
+| `loss_watch` | files that the archive has lost, and backups that needed them |
+| `problems` | the problems that those two checks and the cleanup raise |
 """

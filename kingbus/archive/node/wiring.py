@@ -21,15 +21,15 @@ from kingbus.archive.node.keep_policy import RetentionLimits
 from kingbus.archive.node.key_watch import ArchiveKeyFileWatcher
 from kingbus.archive.node.loss_watch import BUCKET_SURVEY_SECONDS, QUICK_SURVEY_SECONDS, LossWatch
 from kingbus.archive.node.memory import ArchiveMemory, Remembered
-from kingbus.archive.node.over_limit import build_over_limit_problem
-from kingbus.archive.node.reads import ArchiveReaderTracker, ReadTrackingStore
-from kingbus.archive.node.refetch import Refetcher
-from kingbus.archive.node.self_check_problems import (
+from kingbus.archive.node.problems import (
     build_incomplete_backups_problem,
     build_lost_problem,
     build_not_shared_problem,
+    build_over_limit_problem,
     build_unreadable_problem,
 )
+from kingbus.archive.node.reads import ArchiveReaderTracker, ReadTrackingStore
+from kingbus.archive.node.refetch import Refetcher
 from kingbus.archive.node.sharing import SharingCheck
 from kingbus.archive.store import Store
 from kingbus.archive.stores.directory import DirectoryStore

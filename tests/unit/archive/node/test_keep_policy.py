@@ -20,7 +20,7 @@ from kingbus.archive.node.keep_policy import (
     select_files_to_delete,
     stored_bytes,
 )
-from kingbus.archive.node.over_limit import build_over_limit_problem
+from kingbus.archive.node.problems import build_over_limit_problem
 from kingbus.base.pb.command_pb2 import BackupNote, Command, LogEnd, User, UserChanges
 from kingbus.mysql.servers.copies import Copy, Losses
 from kingbus.relay.state.backups import RegisteredBackup

@@ -9,7 +9,7 @@ from kingbus.archive.errors import ArchiveStorageError
 from kingbus.archive.files.file_stream import BinlogFileToPacketConverter, create_binlog_file_parser
 from kingbus.archive.node.memory import ArchiveMemory, Remembered
 from kingbus.archive.node.owed import OwedFile
-from kingbus.archive.node.source_file import FileNotAtSourceError, OwedBytes, SourceFileReader
+from kingbus.archive.node.refetch import FileNotAtSourceError, OwedBytes, SourceFileReader
 from kingbus.archive.stores.directory import DirectoryStore
 from kingbus.archive.stores.write_test import write_test_object
 from kingbus.base.pb.record_pb2 import FileRow
