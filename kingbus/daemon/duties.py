@@ -19,7 +19,7 @@ from kingbus.cluster.node.fitness import SourceAccessLevel, VoterHealth
 from kingbus.cluster.storage.damage import DamagedSegmentTracker
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.full_disk import DiskSpaceMonitor
-from kingbus.failover.node.reach import SourceReachabilityMonitor
+from kingbus.relay.source.reach.monitor import SourceReachabilityMonitor
 from kingbus.transport.transport import Transport
 
 LEADER_FITNESS_RPC_METHOD: Final = "fitness"

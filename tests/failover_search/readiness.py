@@ -9,7 +9,8 @@ from typing import Final
 
 from kingbus.failover.guard.readiness import Login
 from kingbus.failover.node.models import GuardReport
-from kingbus.failover.node.readiness import SourceContact, combine_reports
+from kingbus.failover.node.readiness import combine_reports
+from kingbus.relay.source.reach.contact import SourceContact
 from kingbus.relay.state.failover_obstacles import FailoverObstacle, describe_obstacle, read_obstacle
 from kingbus.relay.state.promotion import get_unfinished_promotion
 from tests.failover_search import background, faults, guards, model, mysql, relay, sightings

@@ -7,13 +7,13 @@ from typing import Any, Final, NamedTuple
 
 from kingbus.admin.channels.models import describe_promotion
 from kingbus.base.pb.command_pb2 import Promotion, SourceChoice, SourceConfig
-from kingbus.failover.node.reach import SOURCE_LACKS_TRANSACTIONS_REASON
 from kingbus.failover.shared.observations import PromotionRecord, RelayState
 from kingbus.failover.shared.record import parse_promotion_record
 from kingbus.failover.shared.relay import relay_state
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.relay.source.choice.ranking import PromotionAssessment, PromotionVerdict
 from kingbus.relay.source.monitor import safety
+from kingbus.relay.source.reach.monitor import SOURCE_LACKS_TRANSACTIONS_REASON
 from kingbus.relay.state import instances
 from kingbus.relay.state.choice import primary_evidence, update_source_for_new_config
 from kingbus.relay.state.failover_obstacles import PAUSE_OBSTACLE, describe_obstacle

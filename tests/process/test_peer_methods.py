@@ -28,9 +28,9 @@ from kingbus.daemon.comparison import comparer
 from kingbus.daemon.configured import file_offers
 from kingbus.daemon.copy import calls
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
-from kingbus.failover.node import reach
 from kingbus.relay.replicas.nodes import neighbours
 from kingbus.relay.retention import replica_tracker
+from kingbus.relay.source.reach import monitor as reach
 from kingbus.relay.state.command import COMMAND_FORMAT_VERSION_MAX
 from kingbus.transport.call import CallReply, call_url
 from kingbus.transport.errors import HelloRefusedError, PeerUnreachableError

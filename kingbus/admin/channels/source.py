@@ -10,7 +10,7 @@ import trio
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, SourceRefusedError
 from kingbus.admin.api.member_requests import Forward
-from kingbus.admin.channels import models
+from kingbus.admin.channels import filtered_replicas, models
 from kingbus.admin.channels.ahead_readers import AheadReaderOperations
 from kingbus.admin.channels.command_reports import CommandReports
 from kingbus.admin.channels.held_semi_sync import (
@@ -45,16 +45,13 @@ from kingbus.base.pb.command_pb2 import Command, SourceConfig, TlsOptions, User
 from kingbus.base.texts import add_channel_option_to_commands
 from kingbus.cluster.node.clocks import read_voters_time
 from kingbus.cluster.node.raft_driver import RaftDriver
-from kingbus.failover.node import filtered_replicas
 from kingbus.failover.node.departures import ListenerDepartures
 from kingbus.failover.node.guard_failures import GuardFailureOperations
 from kingbus.failover.node.guards import GuardOperations
 from kingbus.failover.node.instance_watch import DatabaseServerMonitor
 from kingbus.failover.node.instances import DatabaseServerOperations
-from kingbus.failover.node.probe import SourceProbeResult
 from kingbus.failover.node.promotion_evidence import PromotionObservations
 from kingbus.failover.node.promotions import PromotionOperations
-from kingbus.failover.node.reach import SourceReachabilityMonitor
 from kingbus.failover.node.reviews import ReviewOperations
 from kingbus.failover.node.suspects import PossibleRowLossOperations
 from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
@@ -66,6 +63,8 @@ from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.replicas.proxy.source_access import SourceProxyConnector
 from kingbus.relay.replicas.server.served_properties import ClusterServerIdentity
 from kingbus.relay.source.monitor.group_role import encode_follow_option
+from kingbus.relay.source.reach.monitor import SourceReachabilityMonitor
+from kingbus.relay.source.reach.probe import SourceProbeResult
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.source.session_plan import (
     defer_change_to_gtids,

@@ -20,6 +20,7 @@ import trio
 from kingbus.admin.api.codes import ALREADY_SOURCE, OTHER_PROMOTION
 from kingbus.admin.api.errors import BadRequestError, ConflictError, SourceRefusedError, UnavailableError
 from kingbus.admin.channels import models
+from kingbus.admin.channels.stored_source import build_promotion_in_progress_error
 from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
@@ -33,8 +34,6 @@ from kingbus.base.texts import (
     quote_shell_word,
     quote_shell_words,
 )
-from kingbus.failover.node.probe import PROBE_LOGIN_TIMEOUT_SECONDS
-from kingbus.failover.node.promotion_record import build_promotion_in_progress_error
 from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.mysql.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
@@ -59,6 +58,7 @@ from kingbus.relay.source.choice.rules.loss import abandons_commits
 from kingbus.relay.source.choice.rules.remedies import list_consents
 from kingbus.relay.source.choice.unshared import find_gtids_to_waive
 from kingbus.relay.source.monitor.group_role import configured_group_role, list_members_with_role
+from kingbus.relay.source.reach.probe import PROBE_LOGIN_TIMEOUT_SECONDS
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.state.choice import decode_optional_gtid_set, encode_optional_gtid_set
 from kingbus.relay.state.command import MIN_VERSION_FOR_READER_STOPS

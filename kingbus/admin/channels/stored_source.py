@@ -4,6 +4,7 @@ the Raft log.
 
 from typing import Final
 
+from kingbus.admin.api.codes import OTHER_PROMOTION
 from kingbus.admin.api.errors import ConflictError, SourceRefusedError, UnavailableError
 from kingbus.admin.channels import models
 from kingbus.admin.common.operation import WRITE_ROUTE_ERROR_STATUSES, LeaderRoute
@@ -12,15 +13,17 @@ from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.users.capture import reject_relay_account_as_queries_as
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
-from kingbus.base.pb.command_pb2 import Command, SourceConfig
+from kingbus.base.pb.command_pb2 import Command, Promotion, SourceConfig
 from kingbus.base.problems import ProblemCode
 from kingbus.base.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, Secret, SecretError
+from kingbus.base.texts import format_promotion_command
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.state.contents import copy_protobuf_message
+from kingbus.relay.state.promotion import PROMOTION_BEGUN, PROMOTION_SOURCE_SWITCHED
 
 _log = get_logger("admin")
 
@@ -193,3 +196,17 @@ class StoredSourceSettings:
                 # Leave a password that cannot be decrypted as it is; it was unreadable before the key change too.
                 return
             await self._propose_password(copy_protobuf_message(stored), password.reveal())
+
+
+def build_promotion_in_progress_error(record: Promotion) -> ConflictError:
+    """Build the error for a request that arrives while a replica is still being promoted to source.
+    The hint gives the commands that finish or call off that promotion.
+    """
+    finish = format_promotion_command(record.candidate)
+    call_off = "kingbus source call-off --as USER"
+    ways = {PROMOTION_BEGUN: f"finish it: {finish}; or call it off: {call_off}", PROMOTION_SOURCE_SWITCHED: finish}
+    return ConflictError(
+        f"this request conflicts with another change of source: the promotion of {record.candidate} is under way",
+        hint=f"if no kingbus command or guard is still working on that promotion, {ways.get(record.state, call_off)}",
+        code=OTHER_PROMOTION,
+    )

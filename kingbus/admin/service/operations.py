@@ -57,13 +57,13 @@ from kingbus.failover.node.proxies.census import ProxyCensus
 from kingbus.failover.node.proxies.locations import list_moves
 from kingbus.failover.node.proxies.primary_reads import PrimaryReads
 from kingbus.failover.node.proxies.table import ProxyTable
-from kingbus.failover.node.reach import SourceProbeRpc
 from kingbus.failover.node.reviews import ReviewOperations
 from kingbus.failover.node.suspects import PossibleRowLossOperations
 from kingbus.recover.node.recoveries import RecoveryOperations, RecoveryUserStore
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.replicas.proxy.source_access import SourceProxyConnector
 from kingbus.relay.retention.purger import BinlogPurger
+from kingbus.relay.source.reach.monitor import SourceProbeRpc
 from kingbus.relay.state.relay_state import RelayState
 from kingbus.setup.node.site_revision import SiteRevisionOperations
 from kingbus.transport.transport import Transport

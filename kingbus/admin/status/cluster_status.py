@@ -32,6 +32,7 @@ from kingbus.admin.status.models import (
 )
 from kingbus.admin.status.node_health import NodeHealthCallbacks
 from kingbus.admin.status.peer_notes import PeerNote, find_clone, find_standstill, note_peers
+from kingbus.admin.status.proxy_report import ProxyReport
 from kingbus.admin.status.refused_replicas import refused_login_problems
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import Address
@@ -40,7 +41,6 @@ from kingbus.base.tasks import run_for_each
 from kingbus.base.texts import escape_and_truncate, format_count_with_noun
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.failover.node.proxies.census import ProxyCensus, describe_proxies
-from kingbus.failover.node.proxies.table import ProxyReport
 from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.mysql.servers.semi_sync import would_block_commits_for_seconds
 from kingbus.relay.accounts.roles import AdminApiRole

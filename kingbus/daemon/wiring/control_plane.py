@@ -50,7 +50,7 @@ from kingbus.daemon.wiring.consensus import ConsensusComponents
 from kingbus.daemon.wiring.files import FileComponents
 from kingbus.daemon.wiring.retention import RetentionComponents
 from kingbus.daemon.wiring.security import SecurityComponents
-from kingbus.failover.node.reach import PROBE_RPC_METHOD as REACH_METHOD
+from kingbus.relay.source.reach.monitor import PROBE_RPC_METHOD as REACH_METHOD
 from kingbus.transport.transport import Transport
 
 

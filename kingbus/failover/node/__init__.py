@@ -1,19 +1,19 @@
 """The Raft leader's side of replacing the source server.
 
-`register` adds all of this to a node.
-`source_switch` moves replication to another server, using the settings in `stored_source`, and `place_switch`
-does that without GTIDs. `instances` and
-`instance_watch` track the database servers, and `suspects` and `filtered_replicas` mark those with possibly incomplete
-data. `promotions`, `promotion_record` and `promotion_evidence` record the promotion of a replica. `guards` and
-`approvals` serve the guards.
-`reach` and `probe` check whether the source is alive, and `outages` tracks periods without a leader. `suspect_advice`
-says what to do about a marked server.
-`silence` tells a stall from a freeze, and `isolation` notices a source that only the leader reaches.
-`readiness` decides whether the status says that a failover is ready, and `obstacle_advice` what to do if it is not.
-`guard_failures` records what the guards have left undone, and `failure_advice` makes problems of it.
-`stopped_replicas` decides when a recorded replica counts as stopped.
-`ahead_readers` keeps the records of readers that were refused for being ahead.
-`reviews` keeps what promotions have left undone.
-`differences` keeps how the guards find the candidates to differ from the source.
-`binlog_ends` bookmarks the binary logs of the candidates. `departures` has the guards move a leaving node's replicas.
+| module | contains |
+|---|---|
+| `register` | how all of this joins a node, and each of its channels |
+| `instances`, `instance_watch` | the recorded database servers, and what the leader sees of them |
+| `suspects`, `suspect_advice` | servers with possibly incomplete data, and what to do about them |
+| `stopped_replicas` | when a recorded replica counts as stopped |
+| `differences` | how the guards find the candidates to differ from the source |
+| `binlog_ends` | bookmarks in the binary logs of the candidates |
+| `promotions`, `promotion_record`, `promotion_evidence` | the record of a replica's promotion |
+| `events` | a promotion's steps in the journal |
+| `reviews` | what promotions have left undone |
+| `guards`, `approvals` | the guards' reports, and the addresses at which they may log in |
+| `readiness`, `obstacle_advice` | whether the status says that a failover is ready, and what to do if it is not |
+| `guard_failures`, `failure_advice` | what the guards have left undone, and the problems made of it |
+| `departures` | having the guards move a leaving node's replicas |
+| `proxies` | the applications' proxies, and which server is their primary |
 """

@@ -34,9 +34,7 @@ from kingbus.failover.node.failure_advice import list_failure_problems
 from kingbus.failover.node.instances import DatabaseServerOperations
 from kingbus.failover.node.models import Schedule
 from kingbus.failover.node.obstacle_advice import list_obstacle_problems
-from kingbus.failover.node.outages import LeaderlessPeriodTracker
 from kingbus.failover.node.promotion_record import event_schedule_to_record
-from kingbus.failover.node.reach import SOURCE_LACKS_TRANSACTIONS_REASON, SourceReachabilityMonitor
 from kingbus.failover.node.readiness import combine_reports, describe_readiness, explain_silence
 from kingbus.mysql.servers.group import list_stored_group_members
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE
@@ -45,6 +43,8 @@ from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.monitor.safety import explain_no_automatic_failover, note_unsafe
+from kingbus.relay.source.reach.monitor import SOURCE_LACKS_TRANSACTIONS_REASON, SourceReachabilityMonitor
+from kingbus.relay.source.reach.outages import LeaderlessPeriodTracker
 from kingbus.relay.state.choice import primary_evidence
 from kingbus.relay.state.failover_obstacles import (
     NO_GTIDS_OBSTACLE,

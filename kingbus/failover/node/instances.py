@@ -13,9 +13,14 @@ from pydantic import Field
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError
 from kingbus.admin.api.schema import OfChannel
+from kingbus.admin.channels import filtered_replicas
 from kingbus.admin.channels.models import CandidateData, ChangeApprovals, CompareCandidates, InstanceData
 from kingbus.admin.channels.source_switch import SourceFailover, copy_with_addresses, next_failover_address
-from kingbus.admin.channels.stored_source import StoredSourceSettings, require_chosen_source
+from kingbus.admin.channels.stored_source import (
+    StoredSourceSettings,
+    build_promotion_in_progress_error,
+    require_chosen_source,
+)
 from kingbus.admin.common.operation import ForwardedLeaderOperation, LeaderRoute, LostReplyRetryRule
 from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
 from kingbus.base.pb.command_pb2 import Command, ServerRecord, SourceChoice, SourceConfig
@@ -26,11 +31,10 @@ from kingbus.base.texts import (
     format_instance_verify_command,
 )
 from kingbus.failover.fitness import PromotionObstacleKind
-from kingbus.failover.node import filtered_replicas, models
+from kingbus.failover.node import models
 from kingbus.failover.node.approvals import CHANGE_APPROVALS_PATH
 from kingbus.failover.node.instance_watch import DatabaseServerMonitor
 from kingbus.failover.node.models import NameServer
-from kingbus.failover.node.promotion_record import build_promotion_in_progress_error
 from kingbus.failover.node.suspect_advice import REBUILD_FROM_DUMP
 from kingbus.mysql.servers.group import candidate_source_addresses
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE

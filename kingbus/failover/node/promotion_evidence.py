@@ -12,8 +12,8 @@ from typing import Final
 
 from kingbus.base.pb.command_pb2 import Promotion
 from kingbus.failover.node import models
-from kingbus.failover.node.reach import SourceReachability
 from kingbus.relay.log.channel_log import ChannelBinlogReader
+from kingbus.relay.source.reach.monitor import SourceReachability
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.state.contents import copy_protobuf_message
 from kingbus.relay.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLED_OFF, PROMOTION_DONE

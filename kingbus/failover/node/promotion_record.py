@@ -8,8 +8,8 @@ from typing import Final
 
 from kingbus.admin.api.codes import OTHER_PROMOTION
 from kingbus.admin.api.errors import ConflictError
+from kingbus.admin.channels.stored_source import build_promotion_in_progress_error
 from kingbus.base.pb.command_pb2 import FencedServer, Promotion, Schedule, ScheduledEvent, SourceChoice, SourceConfig
-from kingbus.base.texts import format_promotion_command
 from kingbus.failover.fitness import PromotionObstacleKind, list_recorded_promotion_obstacles
 from kingbus.failover.node import models
 from kingbus.relay.source.monitor.safety import explain_no_automatic_failover
@@ -30,20 +30,6 @@ from kingbus.relay.state.promotion import (
 from kingbus.relay.state.suspects import describe_data_loss_risk, find_server_record
 
 FENCED_SERVERS_MAX: Final = 8
-
-
-def build_promotion_in_progress_error(record: Promotion) -> ConflictError:
-    """Build the error for a request that arrives while a replica is still being promoted to source.
-    The hint gives the commands that finish or call off that promotion.
-    """
-    finish = format_promotion_command(record.candidate)
-    call_off = "kingbus source call-off --as USER"
-    ways = {PROMOTION_BEGUN: f"finish it: {finish}; or call it off: {call_off}", PROMOTION_SOURCE_SWITCHED: finish}
-    return ConflictError(
-        f"this request conflicts with another change of source: the promotion of {record.candidate} is under way",
-        hint=f"if no kingbus command or guard is still working on that promotion, {ways.get(record.state, call_off)}",
-        code=OTHER_PROMOTION,
-    )
 
 
 def event_schedule_to_record(given: models.Schedule) -> Schedule:

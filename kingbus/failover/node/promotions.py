@@ -21,25 +21,26 @@ from kingbus.cluster.node.clocks import read_voters_time
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.failover.node import models, promotion_record
 from kingbus.failover.node.promotion_evidence import PromotionObservations
-from kingbus.failover.node.proxies.locations import locate_servers, offer_to_members
-from kingbus.failover.node.reach import SourceReachability, SourceReachabilityMonitor
+from kingbus.failover.node.proxies.locations import (
+    PRIMARY_CHECK_PATH,
+    WRITABILITY_UNKNOWN_TEXT,
+    locate_servers,
+    offer_to_members,
+)
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.channel_log import ChannelBinlogReader
+from kingbus.relay.source.reach.monitor import SourceReachability, SourceReachabilityMonitor
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.state import leftovers
 from kingbus.relay.state.promotion import PROMOTION_BEGUN, PROMOTION_DONE, PROMOTION_SOURCE_SWITCHED
 
 PROMOTION_PATH: Final = "/binlog/syncer/promotion"
-PRIMARY_CHECK_PATH: Final = "/internal/source/primary"
 SOURCE_PROBE_WAIT_SECONDS: Final = 4.0
 """Before a replica is promoted, how long the leader waits for the nodes to confirm that the old source is dead. This
 allows for one round of login attempts to a frozen source.
 """
 STUCK_PROMOTION_GRACE_SECONDS: Final = 2
 PRIMARY_PROBE_WAIT_SECONDS: Final = 1.0
-WRITABILITY_UNKNOWN_TEXT: Final = "may or may not take writes"
-"""The reason that the leader gives other nodes when it does not know whether the source accepts writes.
-"""
 
 
 @dataclass(eq=False, kw_only=True)

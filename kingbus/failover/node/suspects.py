@@ -14,6 +14,7 @@ from pydantic import Field
 
 from kingbus.admin.api.errors import ConflictError, NotFoundError
 from kingbus.admin.api.schema import Data, HostPort, OfChannel
+from kingbus.admin.channels import filtered_replicas
 from kingbus.admin.channels.ahead_readers import AheadReaderOperations
 from kingbus.admin.channels.stored_source import StoredSourceSettings
 from kingbus.admin.common.operation import LeaderRoute, LostReplyRetryRule
@@ -22,7 +23,7 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.base.texts import escape_and_truncate
 from kingbus.failover.fitness import channel_connects_to
-from kingbus.failover.node import filtered_replicas, models
+from kingbus.failover.node import models
 from kingbus.failover.node.models import ReasonText, ServerIdentity
 from kingbus.mysql.servers.facts import ServerDurabilityReport
 from kingbus.mysql.servers.replica_status import ReplicaStatus

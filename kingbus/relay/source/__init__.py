@@ -14,6 +14,7 @@
 | `keeper` | records in the Raft log whether a failover would lose commits |
 | `choice/` | decides which database server is the source |
 | `disk/` | finds out whether commits hang at the source's own disk |
+| `reach/` | finds out whether the nodes reach the source |
 | `stream/` | carries the binlog events from the socket into the Raft log |
 | `monitor/` | polls the database servers for changes during a session |
 """

@@ -33,7 +33,6 @@ from kingbus.cluster.node.errors import JoiningNodeUnreachableError, NotLeaderEr
 from kingbus.cluster.node.lag import MemberLag
 from kingbus.cluster.node.status import NodeStatus, PeerStatus, SnapshotCatchUpProgress
 from kingbus.cluster.storage.at_rest import LogEncodingStatus
-from kingbus.failover.node.reach import PROBE_RPC_METHOD as REACH_METHOD
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.protocol.errors import MySQLError
 from kingbus.mysql.servers.errors import SourceDownError, SourceRefusedError, SourceUnreachableError
@@ -47,6 +46,7 @@ from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParam
 from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.monitor.monitor import ReplicationConnectionState
+from kingbus.relay.source.reach.monitor import PROBE_RPC_METHOD as REACH_METHOD
 from kingbus.relay.source.spare import SpareSourceConnectionPool
 from kingbus.relay.source.start_check import StartCheck
 from kingbus.relay.state import command as codec

@@ -9,9 +9,10 @@ from urllib.parse import urlsplit
 
 from kingbus.admin.health.quorum import count_nodes_needed
 from kingbus.admin.status.models import ProxyData
+from kingbus.admin.status.proxy_report import ProxyReport, Sighting
 from kingbus.base.membership.cluster import Cluster
 from kingbus.failover.node.proxies.merge import NodeCoverage, list_stale_servers, merge_moves, merge_sightings
-from kingbus.failover.node.proxies.table import ProxyReport, ProxyTable, Sighting, normalize
+from kingbus.failover.node.proxies.table import ProxyTable, normalize
 from kingbus.relay.state.instances import ROLE_SOURCE, DatabaseInstance
 
 COUNT_CACHE_SECONDS: Final = 2.0

@@ -1,13 +1,21 @@
-"""Reads where this node finds the recorded servers, from what its resolver knows already."""
+"""Reads where this node finds the recorded servers, from what its resolver knows already.
+
+The leader sends its view with its answer about the primary.
+"""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from typing import Final
 
 from kingbus.base.inputs.addresses import SOURCE_PORT, Address
 from kingbus.base.net import own_machine, resolver
 from kingbus.failover.node.proxies.routes import Location
 from kingbus.relay.state.instances import list_instances
 from kingbus.relay.state.relay_state import RelayState
+
+PRIMARY_CHECK_PATH: Final = "/internal/source/primary"
+WRITABILITY_UNKNOWN_TEXT: Final = "may or may not take writes"
+"""The reason that the leader gives other nodes when it does not know whether the source accepts writes."""
 
 
 def locate_servers(state: RelayState) -> dict[str, Location]:

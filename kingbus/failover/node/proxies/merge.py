@@ -4,14 +4,8 @@ import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
-from kingbus.failover.node.proxies.table import (
-    ASK_SECONDS_MAX,
-    EXPIRY_SECONDS,
-    SETTLE_SECONDS,
-    Proxy,
-    ProxyReport,
-    Sighting,
-)
+from kingbus.admin.status.proxy_report import Proxy, ProxyReport, Sighting
+from kingbus.failover.node.proxies.table import ASK_SECONDS_MAX, EXPIRY_SECONDS, SETTLE_SECONDS
 
 
 def merge_sightings(sightings: Iterable[Sighting]) -> list[Sighting]:

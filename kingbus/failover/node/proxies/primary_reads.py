@@ -16,8 +16,12 @@ from kingbus.admin.channels.channel import Channel
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import SOURCE_PORT, Address
 from kingbus.base.tasks import race
-from kingbus.failover.node.promotions import PRIMARY_CHECK_PATH, WRITABILITY_UNKNOWN_TEXT
-from kingbus.failover.node.proxies.locations import locate_servers, prefer_leaders
+from kingbus.failover.node.proxies.locations import (
+    PRIMARY_CHECK_PATH,
+    WRITABILITY_UNKNOWN_TEXT,
+    locate_servers,
+    prefer_leaders,
+)
 from kingbus.failover.node.proxies.routes import Location
 from kingbus.relay.state.promotion import get_unfinished_promotion
 

@@ -14,7 +14,7 @@ import trio
 
 from kingbus.admin.api.errors import NotFoundError, no_leader
 from kingbus.base.tasks import next_aligned_wakeup_time
-from kingbus.failover.node.promotions import WRITABILITY_UNKNOWN_TEXT
+from kingbus.failover.node.proxies.locations import WRITABILITY_UNKNOWN_TEXT
 from kingbus.failover.node.proxies.primary_reads import PrimaryReads, Verdict
 from kingbus.failover.node.proxies.routes import NO_ROUTE, Follower, choose_route
 

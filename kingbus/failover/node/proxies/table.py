@@ -8,8 +8,9 @@ import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final
 
+from kingbus.admin.status.proxy_report import Proxy, ProxyReport, Sighting
 from kingbus.base.inputs.addresses import SOURCE_PORT
 
 PROXIES_MAX: Final = 2000
@@ -29,41 +30,6 @@ _ROUNDS_MIN: Final = 15
 """After so many checks of one server, a proxy that picks nodes at random has asked here about all its servers."""
 _SIGHTING_BYTES: Final = 190
 _ODD_CHARACTER: Final = re.compile(r"[^\w.:\[\]-]", re.ASCII)
-
-
-class Proxy(NamedTuple):
-    """A proxy with one version of its file. `servers` and `nodes` are empty if they are unknown."""
-
-    address: str
-    name: str
-    channel: str
-    polls: bool
-    servers: tuple[str, ...] = ()
-    nodes: tuple[str, ...] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class Sighting:
-    """How many seconds ago a proxy asked first, and last."""
-
-    proxy: Proxy
-    first_age: float
-    last_age: float
-    follows: bool = False
-    """Whether it dials the addresses that the nodes tell it, and so needs no list of servers."""
-    start_age: float | None = None
-    """The age of its last start or reload. Only the nodes that it asked first can tell."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ProxyReport:
-    """One node's table, as the other members get it."""
-
-    sightings: Sequence[Sighting] = ()
-    is_whole: bool = False
-    """Whether every running proxy that asks this node is listed."""
-    moves: Mapping[str, float] = field(default_factory=dict)
-    """The servers whose names have got a new address, with the seconds since."""
 
 
 @dataclass(slots=True)

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from kingbus.admin.api.errors import no_leader
-from kingbus.failover.node.promotions import WRITABILITY_UNKNOWN_TEXT
+from kingbus.failover.node.proxies.locations import WRITABILITY_UNKNOWN_TEXT
 from kingbus.failover.node.proxies.primary_reads import PrimaryReads
 from kingbus.failover.node.proxies.primary_watch import NOBODY, PrimaryWatch, Question
 from kingbus.relay.state.relay_state import RelayState

@@ -20,15 +20,15 @@ from kingbus.base.problems import get_problem_kind
 from kingbus.base.tasks import BroadcastNotification, next_aligned_wakeup_time, run_for_each
 from kingbus.cluster.node.fitness import SourceAccessLevel
 from kingbus.cluster.node.raft_driver import RaftDriver
-from kingbus.failover.node.isolation import ConnectionTest, describe_isolation
-from kingbus.failover.node.outages import LeaderlessPeriodTracker
-from kingbus.failover.node.probe import PROBE_LOGIN_TIMEOUT_SECONDS, SourceLivenessProbe, SourceProbeResult
-from kingbus.failover.node.readiness import SourceContact
-from kingbus.failover.node.silence import SilenceTimer
 from kingbus.mysql.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.inquiry import SourceLoginParameters
 from kingbus.relay.source.monitor.restarts import SourceRestartDetector, UnverifiedHistoryReason
+from kingbus.relay.source.reach.contact import SourceContact
+from kingbus.relay.source.reach.isolation import ConnectionTest, describe_isolation
+from kingbus.relay.source.reach.outages import LeaderlessPeriodTracker
+from kingbus.relay.source.reach.probe import PROBE_LOGIN_TIMEOUT_SECONDS, SourceLivenessProbe, SourceProbeResult
+from kingbus.relay.source.reach.silence import SilenceTimer
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.source.yielding import is_source_being_opened
 from kingbus.relay.state.instances import stays_closed

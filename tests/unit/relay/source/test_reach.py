@@ -4,10 +4,10 @@ import itertools
 
 import pytest
 
-from kingbus.failover.node.isolation import describe_isolation
-from kingbus.failover.node.probe import classify_login_timeout
-from kingbus.failover.node.reach import combine_source_probe_results
 from kingbus.mysql.servers.wire.driver import LoginProgress
+from kingbus.relay.source.reach.isolation import describe_isolation
+from kingbus.relay.source.reach.monitor import combine_source_probe_results
+from kingbus.relay.source.reach.probe import classify_login_timeout
 
 ALIVE = ("writable", "read-only", "busy", "refuses")
 

@@ -10,10 +10,10 @@ from trio.testing import MockClock
 
 from kingbus.base.delay import own_delay
 from kingbus.base.delay.starvation import CpuReading
-from kingbus.failover.node.probe import PROBE_LOGIN_TIMEOUT_SECONDS
-from kingbus.failover.node.reach import PROBE_ROUND_TRIP_SECONDS
-from kingbus.failover.node.silence import LOST_AFTER_SECONDS, SilenceTimer
 from kingbus.mysql.servers.wire.driver import LoginProgress
+from kingbus.relay.source.reach.monitor import PROBE_ROUND_TRIP_SECONDS
+from kingbus.relay.source.reach.probe import PROBE_LOGIN_TIMEOUT_SECONDS
+from kingbus.relay.source.reach.silence import LOST_AFTER_SECONDS, SilenceTimer
 
 SOURCE = "db1:3306"
 

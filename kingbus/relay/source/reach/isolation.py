@@ -12,10 +12,10 @@ import trio
 
 from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
-from kingbus.failover.node.probe import PROBE_LOGIN_TIMEOUT_SECONDS
 from kingbus.mysql.servers.errors import SourceUnreachableError
 from kingbus.mysql.servers.wire.driver import LoginProgress
 from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParameters
+from kingbus.relay.source.reach.probe import PROBE_LOGIN_TIMEOUT_SECONDS
 
 ISOLATION_SECONDS_MIN: Final = 6.0
 """After a restart or a stall of the source, the followers may need this long to connect again."""

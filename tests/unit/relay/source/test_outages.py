@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import trio
 
-from kingbus.failover.node.outages import LEADERLESS_OUTAGE_SECONDS, LeaderlessPeriodTracker
-from kingbus.failover.node.reach import SourceProbeRpc
 from kingbus.failover.shared.exit_notice import RELAY_SILENCE_SECONDS
+from kingbus.relay.source.reach.monitor import SourceProbeRpc
+from kingbus.relay.source.reach.outages import LEADERLESS_OUTAGE_SECONDS, LeaderlessPeriodTracker
 
 
 async def test_a_question_from_before_an_outage_proves_nothing(mock_clock):

@@ -12,7 +12,7 @@ import trio
 
 from kingbus.base.delay import own_delay
 from kingbus.base.tasks import next_aligned_wakeup_time
-from kingbus.failover.node.probe import SourceLivenessProbe, SourceProbeResult
+from kingbus.relay.source.reach.probe import SourceLivenessProbe, SourceProbeResult
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.source.spare import SPARE_PING_INTERVAL_SECONDS
 
