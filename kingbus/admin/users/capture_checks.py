@@ -26,7 +26,7 @@ from kingbus.mysql.servers.statement_link import PassThroughConnection
 from kingbus.mysql.servers.wire.driver import ClientSessionOptions
 from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.recover.search.criteria import SearchCriteria
-from kingbus.recover.search.search import TransactionSearch
+from kingbus.recover.search.transaction_search import TransactionSearch
 from kingbus.relay.accounts.users import QueryForwardingAccount, parse_source_account
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.log.served_rows import ReadableBinlog

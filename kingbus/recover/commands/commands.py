@@ -139,7 +139,7 @@ def plan(
     from kingbus.mysql.binlog.gtid import GtidSet, format_gtid_set
     from kingbus.recover.mistakes.history import StoredBinlogApiClient
     from kingbus.recover.plan.left_out import encode_gtids_for_request
-    from kingbus.recover.plan.plan import find_missing_gtids
+    from kingbus.recover.plan.roll_forward import find_missing_gtids
     from kingbus.recover.run import checks
     from kingbus.recover.run.migrations import MigrationFindings, find_migrations_affected_by_skipping
     from kingbus.recover.run.planning import (

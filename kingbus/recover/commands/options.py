@@ -185,7 +185,7 @@ class OmittedTransactions:
 def parse_gtid_set_option(text: str, option: str, *, is_single: bool = False) -> GtidSet:
     """Parse an option's value as a GTID set, or as the GTID of exactly one transaction. Raises UsageError."""
     from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
-    from kingbus.recover.plan.plan import parse_single_gtid
+    from kingbus.recover.plan.roll_forward import parse_single_gtid
 
     try:
         return parse_single_gtid(text) if is_single else GtidSet.parse(text)

@@ -38,8 +38,13 @@ from kingbus.recover.plan.left_out import (
     parse_compressed_gtid_text,
     split_into_single_gtids_if_few,
 )
-from kingbus.recover.plan.plan import SKIPPED_GTIDS_LISTED_MAX, find_missing_gtids, parse_single_gtid, plan_recovery
 from kingbus.recover.plan.plan_start import gtids_before_position
+from kingbus.recover.plan.roll_forward import (
+    SKIPPED_GTIDS_LISTED_MAX,
+    find_missing_gtids,
+    parse_single_gtid,
+    plan_recovery,
+)
 from kingbus.recover.search.commit_times import MICROSECONDS_PER_SECOND
 from kingbus.recover.search.question import SELECTED_TRANSACTIONS_MAX
 from kingbus.recover.search.stop_position import (

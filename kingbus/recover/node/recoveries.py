@@ -50,7 +50,7 @@ from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB
 from kingbus.recover.node.plan import PlanRecovery, RecoveryPlanData, build_recovery_plan
 from kingbus.recover.plan.left_out import decode_gtids_from_request, format_gtids_as_list
-from kingbus.recover.plan.plan import SKIPPED_GTIDS_LISTED_MAX
+from kingbus.recover.plan.roll_forward import SKIPPED_GTIDS_LISTED_MAX
 from kingbus.recover.search.question import transactions
 from kingbus.recover.search.stop_position import RecoveryEndAtTime, find_end_at_time, find_recovery_stop_position
 from kingbus.recover.search.whole_log import open_log_with_archive

@@ -2,7 +2,7 @@
 on HTTP or connect to the restored server.
 | module | contains |
 |---|---|
-| `plan`, `plan_start` | the transactions that a recovery applies, and where it starts |
+| `roll_forward`, `plan_start` | the transactions that a recovery applies, and where it starts |
 | `left_out` | formatting of the GTID sets that a recovery skips (`--without`) |
 | `by_hand` | the SQL statements that perform a recovery without kingbus |
 | `dependence`, `dependents` | the search for transactions that depend on skipped transactions |

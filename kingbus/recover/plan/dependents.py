@@ -31,7 +31,7 @@ from kingbus.recover.plan.dependence import (
     TransitiveDependencyTracer,
 )
 from kingbus.recover.plan.left_out import has_too_many_gtids_to_list
-from kingbus.recover.plan.plan import SKIPPED_GTIDS_LISTED_MAX
+from kingbus.recover.plan.roll_forward import SKIPPED_GTIDS_LISTED_MAX
 from kingbus.recover.search.commit_times import estimate_commit_times
 from kingbus.recover.search.criteria import SearchCriteria
 from kingbus.recover.search.prefilter import CandidateEventFinder, may_contain_search_match

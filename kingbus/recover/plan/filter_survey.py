@@ -35,7 +35,7 @@ from kingbus.mysql.statements.statement import (
     parse_query_event,
 )
 from kingbus.recover.plan.dependents import scan_binlog_from_gtids
-from kingbus.recover.plan.plan import SKIPPED_GTIDS_LISTED_MAX, find_missing_gtids
+from kingbus.recover.plan.roll_forward import SKIPPED_GTIDS_LISTED_MAX, find_missing_gtids
 from kingbus.recover.search.criteria import SearchCriteria
 from kingbus.recover.search.prefilter import CandidateEventFinder
 from kingbus.recover.search.renames import RENAME_CREATE_DROP_KEYWORDS, RENAME_SQL_KEYWORDS

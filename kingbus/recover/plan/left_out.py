@@ -13,7 +13,7 @@ from typing import Final
 import numpy as np
 
 from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError, iter_gtid_strings
-from kingbus.recover.plan.plan import SKIPPED_GTIDS_LISTED_MAX, parse_single_gtid
+from kingbus.recover.plan.roll_forward import SKIPPED_GTIDS_LISTED_MAX, parse_single_gtid
 from kingbus.recover.search.question import format_transaction_gtids, transactions
 
 _COMPRESSED_GTIDS_PREFIX: Final = "packed:"

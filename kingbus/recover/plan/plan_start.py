@@ -10,7 +10,7 @@ from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.base.texts import escape_and_truncate
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
-from kingbus.recover.plan.plan import RecoveryPlanError
+from kingbus.recover.plan.roll_forward import RecoveryPlanError
 from kingbus.recover.search.file_scan import BinlogFileBatchCursor, batch_has_transaction_start
 from kingbus.relay.log.log_end import BinlogStopPosition
 from kingbus.relay.log.served_rows import ReadableBinlog

@@ -14,7 +14,7 @@ from kingbus.mysql.servers.dialect import quoted
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.recover.plan.left_out import has_too_many_gtids_to_list
 from kingbus.recover.plan.left_out import named as names_of
-from kingbus.recover.plan.plan import find_missing_gtids
+from kingbus.recover.plan.roll_forward import find_missing_gtids
 from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus
 
 RECOVERY_USER_PREFIX: Final = "recovery-"

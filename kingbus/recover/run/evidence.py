@@ -12,7 +12,7 @@ from typing import Final
 from kingbus.base.texts import escape_and_truncate, format_and_n_more_suffix
 from kingbus.mysql.binlog.gtid import GtidSet, format_gtid_set
 from kingbus.mysql.statements.statement import QualifiedTableName
-from kingbus.recover.plan.plan import find_missing_gtids
+from kingbus.recover.plan.roll_forward import find_missing_gtids
 from kingbus.recover.run.checks import has_complete_gtid_executed_table
 from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus
 

@@ -37,7 +37,7 @@ from kingbus.recover.mistakes.migrations import read_ddl_timeline
 from kingbus.recover.mistakes.selection import TransactionSelection
 from kingbus.recover.mistakes.summary import SelectionSummary
 from kingbus.recover.plan.dependence import INDIRECT_STATEMENT_KIND
-from kingbus.recover.plan.plan import find_missing_gtids
+from kingbus.recover.plan.roll_forward import find_missing_gtids
 from kingbus.recover.run import affected_tables
 from kingbus.recover.run.kept_nulls import NotNullAlterFailurePredictor
 from kingbus.recover.run.planning import gtids_lost_in_source_change

@@ -15,7 +15,7 @@ from kingbus.mysql.binlog.gtid import GtidSet, format_gtid_set, iter_gtid_string
 from kingbus.recover.mistakes.history import StoredBinlogApiClient
 from kingbus.recover.plan.left_out import compress_gtid_text, encode_gtids_for_request, split_into_single_gtids_if_few
 from kingbus.recover.plan.left_out import named as names_of
-from kingbus.recover.plan.plan import find_missing_gtids, parse_single_gtid
+from kingbus.recover.plan.roll_forward import find_missing_gtids, parse_single_gtid
 from kingbus.recover.run import checks, reuse
 from kingbus.recover.run.scope import RecoveryTableFilter, determine_recovery_table_filter
 from kingbus.recover.run.start import find_gtid_gaps, require_gtid_gaps_never_applied

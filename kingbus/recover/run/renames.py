@@ -12,7 +12,7 @@ from kingbus.base.inputs.table_patterns import TABLE_PATTERNS_MAX, TablePatterns
 from kingbus.base.texts import quote_sql_identifier
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.statements.statement import QualifiedTableName
-from kingbus.recover.plan.plan import parse_single_gtid
+from kingbus.recover.plan.roll_forward import parse_single_gtid
 from kingbus.recover.run.evidence import format_first_names
 from kingbus.recover.run.selection import (
     RECOVER_ALL_TABLES_HINT,

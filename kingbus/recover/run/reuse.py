@@ -9,7 +9,7 @@ no I/O.
 from kingbus.base.api_types import RecoveryPlanData
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB
-from kingbus.recover.plan.plan import find_missing_gtids
+from kingbus.recover.plan.roll_forward import find_missing_gtids
 from kingbus.recover.run.target_status import RestoredServerStatus
 
 

@@ -25,7 +25,7 @@ from kingbus.recover.plan.left_out import (
     encode_gtids_for_request,
     has_too_many_gtids_to_list,
 )
-from kingbus.recover.plan.plan import find_missing_gtids
+from kingbus.recover.plan.roll_forward import find_missing_gtids
 from kingbus.recover.run import checks, renames, reuse, rights, selection, steps, warnings
 from kingbus.recover.run.nodes import RelayNodeSelector
 from kingbus.recover.run.planning import (

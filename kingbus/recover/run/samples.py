@@ -18,7 +18,7 @@ from kingbus.recover.mistakes.history import StoredBinlogApiClient
 from kingbus.recover.mistakes.log.found import BinlogSearchResult
 from kingbus.recover.mistakes.lookups import RestoredServerRowLookup, RowBeforeAndAfter
 from kingbus.recover.mistakes.table_structures import TableStructure
-from kingbus.recover.plan.plan import find_missing_gtids, parse_single_gtid
+from kingbus.recover.plan.roll_forward import find_missing_gtids, parse_single_gtid
 from kingbus.recover.run.logged_rows import (
     BinlogRowSampler,
     ExpectedRowState,

@@ -12,7 +12,7 @@ from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, format_gtid_
 from kingbus.mysql.binlog.mariadb_gtid import MYSQL
 from kingbus.mysql.servers.dialect import quoted
 from kingbus.recover.mistakes.history import StoredBinlogApiClient
-from kingbus.recover.plan.plan import find_missing_gtids, parse_single_gtid
+from kingbus.recover.plan.roll_forward import find_missing_gtids, parse_single_gtid
 from kingbus.recover.run.checks import has_complete_gtid_executed_table, reset_binlog_and_gtids_statements
 from kingbus.recover.run.evidence import GTID_SET_CHARS_MAX
 from kingbus.recover.run.samples import RowSampleResult, find_provably_unapplied_gtids

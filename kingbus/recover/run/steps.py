@@ -19,7 +19,7 @@ from kingbus.mysql.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect, quoted
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.statements.statement import QualifiedTableName
-from kingbus.recover.plan.plan import find_missing_gtids
+from kingbus.recover.plan.roll_forward import find_missing_gtids
 from kingbus.recover.run.selection import raise_on_filter_or_missing_table
 from kingbus.recover.run.target_status import RestoredServerError
 

@@ -17,7 +17,7 @@ from kingbus.recover.mistakes.history import StoredBinlogApiClient
 from kingbus.recover.mistakes.log.found import BinlogSearchResult, is_logged_after
 from kingbus.recover.mistakes.row_files import KEYS_FILE_SUFFIX
 from kingbus.recover.plan.dependence import INDIRECT_STATEMENT_KIND
-from kingbus.recover.plan.plan import find_missing_gtids
+from kingbus.recover.plan.roll_forward import find_missing_gtids
 from kingbus.recover.run import checks, evidence, mistakes, samples, selection, warnings
 from kingbus.recover.run.migrations import (
     MigrationFindings,

@@ -1,7 +1,7 @@
 """Searches the relay's binlog, including archived files, for transactions by time, GTID, table or SQL text.
 | module | contains |
 |---|---|
-| `question`, `criteria`, `search` | a search's options, conditions and main loop |
+| `question`, `criteria`, `transaction_search` | a search's options, conditions and main loop |
 | `whole_log`, `file_scan` | reading local and archived binlog files in order |
 | `prefilter`, `scanner`, `descriptions` | finding and describing the matching transactions |
 | `renames` | earlier and later names of the searched tables |

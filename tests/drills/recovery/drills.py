@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.recover.plan.plan import find_missing_gtids
+from kingbus.recover.plan.roll_forward import find_missing_gtids
 from kingbus.recover.run import rights
 from tests.support import processes, servers, workload
 from tests.support.backups import Backup, Moment, backed_up, cloned, copied, dumped, moment_of

@@ -10,7 +10,7 @@ import pytest
 
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.recover.plan.plan import find_missing_gtids
+from kingbus.recover.plan.roll_forward import find_missing_gtids
 from tests.support import backups, installations, servers
 from tests.support.cluster import KingbusCluster, run_kingbus
 from tests.support.servers import ADMIN_PASSWORD, ADMIN_USER, MySQLServer

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.recover.plan.plan import find_missing_gtids
+from kingbus.recover.plan.roll_forward import find_missing_gtids
 from tests.support import servers
 from tests.support.waiting import wait_for
 from tests.support.world import World

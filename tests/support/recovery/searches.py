@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from kingbus.recover.search.criteria import FoundTransaction, SearchCriteria
-from kingbus.recover.search.search import TransactionSearch
+from kingbus.recover.search.transaction_search import TransactionSearch
 from kingbus.relay.log.served_rows import ReadableBinlog
 from tests.support.changes import START
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids

@@ -14,7 +14,7 @@ from kingbus.base.pb.command_pb2 import AcceptGap, Command, Purge, ReceiverSessi
 from kingbus.mysql.binlog.event_types import EventType
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.ingest import BinlogStreamParser
-from kingbus.recover.plan.plan import plan_recovery
+from kingbus.recover.plan.roll_forward import plan_recovery
 from kingbus.recover.search.limits import (
     SearchWarningCode,
     join_search_warnings,

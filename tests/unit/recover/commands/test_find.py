@@ -11,7 +11,8 @@ from kingbus.archive.errors import ArchiveEncryptionKeyError
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.main import run_cli_command
 from kingbus.recover.node import find_routes
-from kingbus.recover.search import question, search
+from kingbus.recover.search import question
+from kingbus.recover.search import transaction_search as search
 from kingbus.recover.search.limits import format_relay_lag_warning
 from kingbus.relay.log import walk
 from kingbus.relay.log.served_rows import PurgedWhileReadingError

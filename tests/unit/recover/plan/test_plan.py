@@ -4,8 +4,8 @@ import pytest
 
 from kingbus.base.pb.command_pb2 import Command, Purge, SourceConfig
 from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid_set
-from kingbus.recover.plan.plan import BinlogRecoveryPlan, RecoveryPlanError, parse_single_gtid, plan_recovery
 from kingbus.recover.plan.plan_start import gtids_before_position
+from kingbus.recover.plan.roll_forward import BinlogRecoveryPlan, RecoveryPlanError, parse_single_gtid, plan_recovery
 from kingbus.recover.search.stop_position import find_recovery_stop_position
 from kingbus.relay.log.log_end import BinlogStopPosition
 from tests.support.archived_node import ArchivedNode

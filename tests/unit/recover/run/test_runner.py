@@ -13,7 +13,7 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.privileges import PrivilegeRequirements
 from kingbus.mysql.statements.statement import QualifiedTableName
-from kingbus.recover.plan.plan import parse_single_gtid
+from kingbus.recover.plan.roll_forward import parse_single_gtid
 from kingbus.recover.run.planning import RecoveryOptions
 from kingbus.recover.run.runner import PointInTimeRecovery
 from kingbus.recover.run.steps import NextRecoveryStep, decide_next_recovery_step, mariadb_skip_gtid_statements

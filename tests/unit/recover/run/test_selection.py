@@ -7,7 +7,7 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.foreign_keys import parse_foreign_keys
 from kingbus.mysql.servers.replica_status import ReplicaStatus, ReplicationThreadError
 from kingbus.mysql.statements.statement import QualifiedTableName, parse_statement_text
-from kingbus.recover.plan.plan import parse_single_gtid
+from kingbus.recover.plan.roll_forward import parse_single_gtid
 from kingbus.recover.run import renames, selection
 from kingbus.recover.run.target_status import RestoredServerError
 from kingbus.relay.filtering.packet_buffer import TableListMustChangeError, UnfilterableTransactionError

@@ -11,8 +11,8 @@ from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.recover.search import scanner, time_search
 from kingbus.recover.search.criteria import FoundTransaction, SearchCriteria
 from kingbus.recover.search.question import SearchRequest
-from kingbus.recover.search.search import TransactionSearch, find_transactions_around_time
 from kingbus.recover.search.stop_position import RecoveryStopPointNotFoundError
+from kingbus.recover.search.transaction_search import TransactionSearch, find_transactions_around_time
 from kingbus.recover.search.whole_log import open_log_with_archive
 from kingbus.relay.log import walk
 from tests.support.archived_node import ArchivedNode, small_chunks

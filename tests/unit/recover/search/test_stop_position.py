@@ -12,12 +12,12 @@ from kingbus.mysql.binlog.mariadb_gtid import make_domain_server_key
 from kingbus.recover.search import time_search
 from kingbus.recover.search.criteria import FoundTransaction
 from kingbus.recover.search.question import SearchRequest
-from kingbus.recover.search.search import TransactionSearch
 from kingbus.recover.search.stop_position import (
     RecoveryStopPointNotFoundError,
     find_end_at_time,
     find_recovery_stop_position,
 )
+from kingbus.recover.search.transaction_search import TransactionSearch
 from kingbus.recover.search.whole_log import open_log_with_archive
 from kingbus.relay.log.log_end import BinlogStopPosition
 from tests.support.archived_node import ArchivedNode, small_chunks

@@ -8,7 +8,7 @@ import trio
 
 from kingbus.archive.errors import ArchiveStorageError
 from kingbus.recover.search.criteria import SearchCriteria
-from kingbus.recover.search.search import TransactionSearch
+from kingbus.recover.search.transaction_search import TransactionSearch
 from kingbus.recover.search.whole_log import ARCHIVE_RETRY_TOTAL_SECONDS, open_log_with_archive
 from tests.support.archive.files import archived
 from tests.support.archived_node import ArchivedNode

@@ -15,7 +15,7 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.mariadb import MariaDBGtid
 from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition, make_domain_server_key
 from kingbus.mysql.servers.wire.commands import mariadb_start_gtid_position, to_gtid_resume_point
-from kingbus.recover.plan.plan import RecoveryPlanError, plan_recovery
+from kingbus.recover.plan.roll_forward import RecoveryPlanError, plan_recovery
 from kingbus.recover.search.stop_position import RecoveryStopPointNotFoundError, find_recovery_stop_position
 from kingbus.relay.log.gtid_position import find_gtid_position_before
 from kingbus.relay.state.backups import RegisteredBackup
