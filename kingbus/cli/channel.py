@@ -11,10 +11,6 @@ from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.output import print_stdout, report_change, show_table
 
-channel_group = typer.Typer(
-    name="channel", help="Channels, each with its own source and binlog files.", no_args_is_help=True
-)
-
 ChannelNameArgument = Annotated[str, typer.Argument(metavar="NAME", help="1 to 32 of a to z, 0 to 9, - and _.")]
 
 _CHANNEL_TABLE_COLUMNS = {
@@ -32,7 +28,6 @@ def show_channels(channels: list[ChannelData], *, as_json: bool) -> None:
     show_table(channels, _CHANNEL_TABLE_COLUMNS, as_json=as_json)
 
 
-@channel_group.command()
 def add(
     name: ChannelNameArgument,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
@@ -47,7 +42,6 @@ def add(
     report_change(f"added channel {name}", as_json=as_json)
 
 
-@channel_group.command("list")
 def list_channels(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None, as_json: JsonOutputOption = False
 ) -> None:
@@ -56,7 +50,6 @@ def list_channels(
         show_channels(api.get_channels(), as_json=as_json)
 
 
-@channel_group.command()
 def bind(
     user: Annotated[str, typer.Argument(metavar="USER", help="A user made by CREATE USER.")],
     channel: Annotated[
@@ -73,7 +66,6 @@ def bind(
     print_stdout(f"{user} is limited to channel {channel}" if channel else f"{user} may use every channel")
 
 
-@channel_group.command()
 def remove(
     name: ChannelNameArgument,
     force: Annotated[

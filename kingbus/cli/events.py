@@ -1,5 +1,5 @@
 """Implements `kingbus events`, which prints the cluster's history of notable events, such as leader changes and
-failovers.
+failovers, and `kingbus audit`, which prints the log of administrative actions on the cluster.
 """
 
 import json
@@ -11,15 +11,56 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.base.api_types import JournalData
+from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
-from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_json
+from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_json, show_table
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
+
 FOLLOW_POLL_SECONDS = 1.0
+
+_AUDIT_TABLE_COLUMNS = {
+    "time": "TIME",
+    "who": "WHO",
+    "address": "FROM",
+    "node": "NODE",
+    "action": "ACTION",
+    "body": "WITH",
+    "result": "RESULT",
+}
+
+
+def audit(
+    limit: Annotated[
+        int,
+        typer.Option(
+            "--limit", parser=option_values.parse_positive_count, help="Show this many of the newest audit log entries."
+        ),
+    ] = 50,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFileOption = None,
+    as_json: JsonOutputOption = False,
+) -> None:
+    """Show the audit log: who changed what and from where, and what was refused. The newest line is last."""
+    with create_admin_client(admin, token_file) as api:
+        lines = api.get_audit(limit=limit)
+    if as_json:
+        show_json(lines)
+        return
+    show_table([{**line, "result": _format_result_column(line["refusal"])} for line in lines], _AUDIT_TABLE_COLUMNS)
+
+
+def _format_result_column(refusal: str) -> str:
+    """Format the RESULT column of `kingbus audit`: "done", or the reason why the action was refused. A reason gets the
+    prefix "failed", because a text such as "n3 was removed from the cluster" could otherwise be read as a success.
+    """
+    if not refusal:
+        return "done"
+    return refusal if refusal == SELF_REMOVAL_AUDIT_TEXT else f"failed: {refusal}"
 
 
 def events(

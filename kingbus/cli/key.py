@@ -18,9 +18,6 @@ if TYPE_CHECKING:
 
 _KEY_ROTATION_POLL_SECONDS = 0.1
 
-key_group = typer.Typer(
-    name="key", help="Rotate the cluster key, which encrypts the stored passwords.", no_args_is_help=True
-)
 
 ForceRotationOption = Annotated[
     bool, typer.Option("--force", help="Rotate even if this invalidates certificates that clients still use.")
@@ -49,7 +46,6 @@ def _wait_for_members_to_use_new_key(api: AdminClient, seconds: float) -> list[s
         time.sleep(_KEY_ROTATION_POLL_SECONDS)
 
 
-@key_group.command("rotate")
 def rotate_key(
     force: ForceRotationOption = False,
     wait: Annotated[str, typer.Option("--wait", metavar="DURATION", help="How long to wait for every member.")] = "10s",

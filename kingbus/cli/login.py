@@ -1,7 +1,7 @@
 """`kingbus login`: stores a cluster's admin URLs, its certificate authority (CA) and the credentials.
 
 The CA is taken from --ca, from the cluster key of this machine's node, or from the node itself if the user confirms its
-fingerprint.
+fingerprint. `kingbus logout` removes a stored login.
 """
 
 import time
@@ -224,3 +224,14 @@ def _parse_ec_certificates(text: str) -> Iterator[tuple[str, str]]:
         key = each.public_key()
         if isinstance(key, ec.EllipticCurvePublicKey):
             yield public_key_fingerprint(key), each.public_bytes(Encoding.PEM).decode()
+
+
+def logout(url: Annotated[str, typer.Argument(help="Admin URL (default: the latest login's).")] = "") -> None:
+    """Forget what `kingbus login` stored for a cluster."""
+    known = logins.load_stored_logins()
+    url = (url or (known.all[0].urls[0] if known.all else "")).rstrip("/")
+    left = known.without(url)
+    if left == known:
+        raise UsageError(f"there is no login for {url}" if url else "there is no login")
+    logins.write_logins_file(left)
+    print_stdout(f"logged out of {url}")

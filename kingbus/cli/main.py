@@ -20,6 +20,7 @@ from kingbus.base.gtid_texts import WHOLE_SET_CHARS_MAX, shorten_gtid_sets
 from kingbus.base.net import resolver
 from kingbus.base.net.lookups import SLOW_SECONDS
 from kingbus.cli import features
+from kingbus.cli.command_line import Group
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.help_sections import add_help_sections
 from kingbus.cli.common.outcomes import ExitCode
@@ -27,39 +28,6 @@ from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.target_tls import add_target_tls_options
 from kingbus.cli.common.trust import add_https_options, reset_https_options
 
-MODULE_BY_SUBCOMMAND = {
-    "run": "kingbus.cli.run",
-    "join": "kingbus.cli.join",
-    "leave": "kingbus.cli.leave",
-    "status": "kingbus.cli.status",
-    "doctor": "kingbus.cli.doctor.command",
-    "login": "kingbus.cli.login",
-    "logout": "kingbus.cli.logout",
-    "audit": "kingbus.cli.audit",
-    "events": "kingbus.cli.events",
-    "setup": "kingbus.setup.commands.commands",
-    "ca": "kingbus.cli.ca.commands",
-    "config": "kingbus.cli.config.commands",
-    "cluster": "kingbus.cli.cluster.commands",
-    "member": "kingbus.cli.member",
-    "token": "kingbus.cli.token",
-    "key": "kingbus.cli.key",
-    "channel": "kingbus.cli.channel",
-    "user": "kingbus.cli.user",
-    "source": "kingbus.cli.source.commands",
-    "instance": "kingbus.failover.commands.instance",
-    "server": "kingbus.cli.server.commands",
-    "replica": "kingbus.cli.replica",
-    "binlog": "kingbus.cli.binlog.commands",
-    "archive": "kingbus.archive.commands.commands",
-    "recover": "kingbus.recover.commands.commands",
-    "backup": "kingbus.archive.commands.backup",
-    "storage": "kingbus.cli.storage.commands",
-}
-"""The modules that implement the subcommands, in the order of the command reference in the docs.
-
-The module for `kingbus X` must define either a function `X` or a typer group `X_group`.
-"""
 _COMPLETION_ENV_VARIABLE = "_KINGBUS_COMPLETE"
 """The environment variable that a shell sets when it asks for tab completions."""
 
@@ -80,28 +48,38 @@ def _declare_global_options(
     del version
 
 
+def command_tree() -> Any:
+    """Return the typer command for `kingbus` with all subcommands."""
+    return build_command_tree(features.registered())
+
+
 @functools.cache
-def command_tree(only: str | None = None) -> Any:
-    """Build the typer command for `kingbus` with all subcommands, or with just the subcommand named `only`. The result
-    is cached, because typer's inspection of the command functions is slow.
+def build_command_tree(line: Group, *only: str) -> Any:
+    """Build the typer command for `kingbus` with all subcommands, or with just the group or command that `only` names.
+    The result is cached, because typer's inspection of the command functions is slow.
     """
     app = typer.Typer(
         name="kingbus",
-        help="A MySQL binlog relay cluster.",
+        help=line.summary,
         callback=_declare_global_options,
         no_args_is_help=True,
         context_settings={"help_option_names": ["-h", "--help"]},
         pretty_exceptions_enable=False,
         rich_markup_mode=None,
     )
-    for name in MODULE_BY_SUBCOMMAND if only is None else (only,):
-        defined = vars(importlib.import_module(MODULE_BY_SUBCOMMAND[name]))
-        if group := defined.get(f"{name}_group"):
-            app.add_typer(group)
-        else:
-            app.command()(defined[name])
-    command = _explain_failed_completion_install(typer.main.get_command(app))
-    return add_help_sections(add_https_options(add_target_tls_options(command)))
+    command = _explain_failed_completion_install(typer.main.get_command(_add_members(app, line, only)))
+    return add_help_sections(add_https_options(add_target_tls_options(command)), line)
+
+
+def _add_members(app: typer.Typer, group: Group, only: tuple[str, ...]) -> typer.Typer:
+    for name in only[:1] or group.members:
+        match group.members[name]:
+            case Group() as inner:
+                empty = typer.Typer(name=name, help=inner.summary, no_args_is_help=True)
+                app.add_typer(_add_members(empty, inner, only[1:]))
+            case module, function:
+                app.command(name)(getattr(importlib.import_module(module), function))
+    return app
 
 
 def _explain_failed_completion_install(command: Any) -> Any:
@@ -123,18 +101,24 @@ def _explain_failed_completion_install(command: Any) -> Any:
 
 
 def _build_needed_command_tree(words: list[str]) -> Any:
-    """Build the typer command for these command-line arguments. If the first argument is a known subcommand, only that
-    subcommand is imported, for a faster start.
+    """Build the typer command for these command-line arguments. Only the group or command that they begin with is
+    imported, for a faster start.
 
-    Top-level help, shell completion and suggestions for a mistyped name need all subcommands.
+    A group's help and suggestions for a mistyped name need all its members, and shell completion needs all subcommands.
     """
-    is_named = bool(words) and words[0] in MODULE_BY_SUBCOMMAND and _COMPLETION_ENV_VARIABLE not in os.environ
-    return command_tree(words[0]) if is_named else command_tree()
+    line = features.registered()
+    only: list[str] = []
+    reached: Group | tuple[str, str] = line
+    for word in () if _COMPLETION_ENV_VARIABLE in os.environ else words:
+        if not isinstance(reached, Group) or word not in reached.members:
+            break
+        reached = reached.members[word]
+        only.append(word)
+    return build_command_tree(line, *only)
 
 
 def run_cli_command(arguments: list[str] | None = None) -> int:
     """Run one command and return its exit code."""
-    features.registered()
     command = _build_needed_command_tree(sys.argv[1:] if arguments is None else arguments)
     try:
         code = command.main(arguments, prog_name="kingbus", standalone_mode=False)

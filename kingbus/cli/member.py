@@ -20,9 +20,6 @@ from kingbus.cli.common.work_left import START_LISTENER_COMMAND, print_remaining
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
-member_group = typer.Typer(
-    name="member", help="List, add, replace or remove the members of the cluster.", no_args_is_help=True
-)
 
 _MEMBER_TABLE_COLUMNS = {
     "name": "NAME",
@@ -65,7 +62,6 @@ def _print_members_after_change(api: AdminClient, members: Sequence[MemberData],
     show_members(members, as_json=as_json)
 
 
-@member_group.command("list")
 def list_members(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None, as_json: JsonOutputOption = False
 ) -> None:
@@ -74,7 +70,6 @@ def list_members(
         show_members(api.get_cluster(), as_json=as_json)
 
 
-@member_group.command()
 def add(
     name: Annotated[str, typer.Argument(help="Name of the new member.")],
     peer_url: PeerUrlOption,
@@ -104,7 +99,6 @@ def add(
         print_remaining_steps(steps)
 
 
-@member_group.command()
 def promote(
     name: MemberNameArgument,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
@@ -117,7 +111,6 @@ def promote(
     report_change(f"{name} is a voter now", as_json=as_json)
 
 
-@member_group.command()
 def update(
     name: MemberNameArgument,
     peer_url: PeerUrlOption,
@@ -134,7 +127,6 @@ def update(
         print_remaining_steps([f"restart {name} soon, with that URL in `peer-url` and `initial-cluster`"])
 
 
-@member_group.command()
 def remove(
     name: MemberNameArgument,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
@@ -152,7 +144,6 @@ def remove(
     print_remaining_steps(steps if as_json else [*steps, *_manual_steps_after_remove(name)])
 
 
-@member_group.command()
 def keep(
     names: Annotated[list[str], typer.Argument(metavar="NAME...", help="The names or ids of the members that stay.")],
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
@@ -198,7 +189,6 @@ def _remove_other_members(api: AdminClient, names: Sequence[str]) -> Iterator[tu
             return
 
 
-@member_group.command()
 def replace(
     name: MemberNameArgument,
     new_name: Annotated[
@@ -276,7 +266,6 @@ def _manual_steps_after_remove(name: str) -> Iterator[str]:
     yield f"take {name} out of proxies, scrape targets and replicas that name only its address"
 
 
-@member_group.command("transfer-leader")
 def transfer_leader(
     name: Annotated[str, typer.Argument(help="New leader (default: the most up-to-date voter).")] = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,

@@ -26,13 +26,11 @@ from kingbus.mysql.protocol.versions import parse_server_version
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
-replica_group = typer.Typer(name="replica", help="Attach a replica to the relay, or forget one.", no_args_is_help=True)
 
 _LEADER_REPLY_SECONDS = 1.0
 _REPLICA_VERSION_HINT = "give the replica's SELECT VERSION(), such as 8.0.36"
 
 
-@replica_group.command()
 def sql(
     user: Annotated[str, typer.Option("--user", help="The user that the replica logs in as.")],
     replica_version: Annotated[
@@ -113,7 +111,6 @@ def _find_attach_warnings(source: SyncerStatusData) -> Iterator[str]:
         yield f"the source has semi-sync on, and the relay does not acknowledge. {BEFORE_MOVING_REPLICA_ADVICE}"
 
 
-@replica_group.command()
 def forget(
     replica: Annotated[
         str,

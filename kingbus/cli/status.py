@@ -41,8 +41,9 @@ from kingbus.base.api_types import AtRestData
 from kingbus.base.errors import KingbusError
 from kingbus.base.gtid_texts import shorten_gtid_sets
 from kingbus.base.texts import quote_shell_word
+from kingbus.cli import features
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.descriptions import format_archive_status_fields, format_source_status_fields
+from kingbus.cli.common.descriptions import format_source_status_fields
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import (
     ADMIN_URL_ENV_VARIABLE,
@@ -55,7 +56,6 @@ from kingbus.cli.common.options import (
     TokenFileOption,
 )
 from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_fields, show_json, show_table
-from kingbus.recover.commands.recoveries import RECOVERY_TABLE_COLUMNS as RECOVERY_COLUMNS
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -328,7 +328,8 @@ def _print_relay_summary(report: ClusterHealthReport, sites: Sequence[ChannelSer
         print_stdout("", "REPLICAS")
         show_table(listed, {key: name for key, name in REPLICA_COLUMNS.items() if key != "uuid"})
         print_stdout("Sent does not mean applied.")
-    _print_recoveries(report)
+    for show in features.registered().status_tables:
+        show(report, True)
     print_stdout("Add --verbose for all tables.")
 
 
@@ -352,16 +353,8 @@ def _print_relay_tables(report: ClusterHealthReport, sites: Sequence[ChannelServ
             "Sent does not mean applied: to check which transactions the replicas have applied, "
             "run `kingbus doctor` with --replica-user."
         )
-    _print_recoveries(report)
-    if report["archive"] is not None:
-        print_stdout("", "ARCHIVE")
-        show_fields(format_archive_status_fields(report["archive"]))
-
-
-def _print_recoveries(report: ClusterHealthReport) -> None:
-    if recoveries := report["node"].get("recoveries"):
-        print_stdout("", "RECOVERIES")
-        show_table([{**each, **each["end"]} for each in recoveries], RECOVERY_COLUMNS)
+    for show in features.registered().status_tables:
+        show(report, False)
 
 
 def _print_health_and_server_summary(

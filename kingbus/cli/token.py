@@ -11,8 +11,6 @@ from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.output import print_stdout, report_change, show_json, show_table
 
-token_group = typer.Typer(name="token", help="Tokens with which nodes join the cluster.", no_args_is_help=True)
-
 _TOKEN_TABLE_COLUMNS = {
     "id": "TOKEN",
     "state": "STATE",
@@ -22,7 +20,6 @@ _TOKEN_TABLE_COLUMNS = {
 }
 
 
-@token_group.command()
 def create(
     ttl: Annotated[str, typer.Option("--ttl", metavar="DURATION", help="How long the token is valid.")] = "1h",
     learner: Annotated[
@@ -60,7 +57,6 @@ def _parse_ttl_seconds(ttl: str) -> int:
     return seconds
 
 
-@token_group.command("list")
 def list_tokens(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None, as_json: JsonOutputOption = False
 ) -> None:
@@ -69,7 +65,6 @@ def list_tokens(
         show_table(api.get_tokens(), _TOKEN_TABLE_COLUMNS, as_json=as_json)
 
 
-@token_group.command()
 def revoke(
     token: Annotated[str, typer.Argument(metavar="ID", help="The token's id in `token list`.")],
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,

@@ -32,10 +32,6 @@ from kingbus.cli.common.options import (
 )
 from kingbus.cli.common.output import print_stderr, print_stdout, report_change, show_json, show_table
 
-user_group = typer.Typer(
-    name="user", help="Accounts for the API, the command line and the SQL prompt.", no_args_is_help=True
-)
-
 UserNameArgument = Annotated[
     str, typer.Argument(metavar="NAME", help="Up to 32 of letters, digits, _.@-; or 'NAME'@'HOST'.")
 ]
@@ -93,7 +89,6 @@ _USER_TABLE_COLUMNS = {
 _OPTIONAL_USER_COLUMNS = {"queries_as": "QUERIES AS", "queries_login": "QUERIES LOGIN", "tables": "TABLES"}
 
 
-@user_group.command()
 def create(
     name: UserNameArgument,
     role: Annotated[str, typer.Option("--role", help=_ROLES_HELP_TEXT)],
@@ -128,7 +123,6 @@ def create(
     _print_account_warnings(account)
 
 
-@user_group.command("set")
 def change(
     name: UserNameArgument,
     role: Annotated[str, typer.Option("--role", help=_ROLES_HELP_TEXT)] = "",
@@ -285,7 +279,6 @@ def _print_or_save_password(
         print_stdout(secret)
 
 
-@user_group.command("list")
 def list_users(
     channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
@@ -297,7 +290,6 @@ def list_users(
         _print_users(api.get_users(channel=channel), as_json=as_json)
 
 
-@user_group.command()
 def drop(
     name: UserNameArgument,
     host: AccountHostOption = "",

@@ -22,7 +22,9 @@ import trio  # noqa: F401  # before httpcore, as in `kingbus.__main__`
 
 import kingbus
 from kingbus.__main__ import main as run
-from kingbus.cli.main import MODULE_BY_SUBCOMMAND, command_tree
+from kingbus.cli import features
+from kingbus.cli.command_line import Group
+from kingbus.cli.main import build_command_tree
 from kingbus.daemon.tls import peer_tls
 from kingbus.mysql.protocol import auth
 from kingbus.relay.replicas.server import certificate
@@ -95,8 +97,10 @@ def main() -> None:
     """Prepare, then fork on request."""
     _import_everything()
     _build_models()
-    for name in MODULE_BY_SUBCOMMAND:
-        command_tree(name)
+    line = features.registered()
+    for name, member in line.members.items():
+        for inner in [(each,) for each in member.members] if isinstance(member, Group) else [()]:
+            build_command_tree(line, name, *inner)
     _make_keys()
     _hash_the_usual_password()
     _choose_a_fast_curve()

@@ -11,7 +11,8 @@ from google.protobuf.descriptor import Descriptor
 from kingbus import raft, transport
 from kingbus.base import metrics
 from kingbus.base.pb.command_pb2 import Command
-from kingbus.cli.main import command_tree
+from kingbus.cli import features
+from kingbus.cli.main import build_command_tree
 from tests.support.admin.api_client import openapi_document
 from tests.support.installations import REPOSITORY
 
@@ -22,7 +23,7 @@ def public_names() -> set[str]:
     """Commands, options, routes, fields, metrics, and what the two libraries export."""
     return {
         # A tree of its own, because commands keep the help option of their first context.
-        *_commands(command_tree.__wrapped__()),
+        *_commands(build_command_tree.__wrapped__(features.registered())),
         *_routes(),
         *_metrics(),
         *_exports(raft),

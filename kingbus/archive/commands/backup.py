@@ -13,18 +13,11 @@ from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.output import print_stderr, report_change, show_table
 
-backup_group = typer.Typer(
-    name="backup",
-    help="Register database backups, so that the archive keeps the binlogs they need.",
-    no_args_is_help=True,
-)
-
 BackupNameArgument = Annotated[str, typer.Argument(metavar="NAME", help="Up to 64 characters without spaces.")]
 
 _BACKUP_TABLE_COLUMNS = {"name": "BACKUP", "time": "NOTED", "complete": "COMPLETE", "gtids": "GTIDS"}
 
 
-@backup_group.command()
 def note(
     name: BackupNameArgument,
     gtids: Annotated[str, typer.Option("--gtids", metavar="SET", help="The GTID set that the backup contains.")] = "",
@@ -65,7 +58,6 @@ def _read_backup_gtids(backup: Path | None) -> str:
     return str(state.gtids)
 
 
-@backup_group.command("list")
 def list_backups(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None, as_json: JsonOutputOption = False
 ) -> None:
@@ -81,7 +73,6 @@ def list_backups(
         )
 
 
-@backup_group.command()
 def forget(
     name: BackupNameArgument,
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,

@@ -1,5 +1,5 @@
 """Defines the `kingbus archive` subcommands, which list, verify, decrypt and import the binlog files that are archived
-in a bucket or directory.
+in a bucket or directory, and `kingbus storage restore`.
 """
 
 from pathlib import Path
@@ -7,16 +7,31 @@ from typing import Annotated
 
 import typer
 
+from kingbus.admin.health.status_rows import are_archive_counts_unknown
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.units import format_size
 from kingbus.base.texts import format_count_with_noun
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.descriptions import format_archive_status_fields
+from kingbus.cli.common.descriptions import ApiStatusData, drop_empty_fields, label_restore_summary_fields
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
-from kingbus.cli.common.output import print_prose, print_stdout, show_binlog_files, show_fields, show_json, show_table
-
-archive_group = typer.Typer(name="archive", help="The archive of closed binlog files.", no_args_is_help=True)
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    ConfigFileOption,
+    JsonOutputOption,
+    TokenFileOption,
+)
+from kingbus.cli.common.output import (
+    print_prose,
+    print_stderr,
+    print_stdout,
+    report_change,
+    show_binlog_files,
+    show_fields,
+    show_json,
+    show_table,
+)
+from kingbus.cli.common.work_left import print_remaining_steps
 
 _ARCHIVE_FILE_COLUMNS = {
     "name": "FILE",
@@ -29,7 +44,6 @@ _ARCHIVE_FILE_COLUMNS = {
 }
 
 
-@archive_group.command()
 def status(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None, as_json: JsonOutputOption = False
 ) -> None:
@@ -41,10 +55,35 @@ def status(
     elif archive is None:
         print_stdout("no archive is configured")
     else:
-        show_fields(format_archive_status_fields(archive))
+        show_archive(archive)
 
 
-@archive_group.command("list")
+def show_archive(archive: ApiStatusData, *title: str) -> None:
+    """Print the lines of `title`, and then those fields of the admin API's reply from `/archive` that apply."""
+    missing, behind = archive.get("files_missing"), archive["files_behind"]
+    is_unknown = behind is None or are_archive_counts_unknown(archive["files"], archive.get("unreadable"))
+    fields = {
+        "Location": archive["target"],
+        "This node writes to it": archive["archiving"],
+        "This node serves from it": archive["serving"],
+        "Files": "unknown" if is_unknown else archive["files"],
+        "Waiting to be archived": "unknown" if is_unknown else format_count_with_noun(behind, "file"),
+        "Missing": format_count_with_noun(missing, "file") if missing else None,
+        "Backup after the gap": archive.get("backup_after_gap"),
+        "Damaged": archive.get("damaged"),
+        "Not read completely": archive.get("unreadable"),
+        "Oldest file": archive["oldest"],
+        "Newest file": archive["newest"],
+        "Last archived": archive["last_success"],
+        "Recoverable until": archive.get("recoverable_until"),
+        "Recoverable GTIDs": archive.get("recoverable_gtid_set"),
+        "Error": archive["error"],
+        "Failed attempts": archive.get("errors") or None,
+    }
+    print_stdout(*title)
+    show_fields(drop_empty_fields(fields))
+
+
 def list_files(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None, as_json: JsonOutputOption = False
 ) -> None:
@@ -73,7 +112,6 @@ _KeyFileOption = Annotated[
 _KEY_COLUMNS = {"key": "KEY", "line": "LINE", "objects": "OBJECTS", "newest_file": "NEWEST FILE", "state": "STATE"}
 
 
-@archive_group.command()
 def decrypt(
     to: Annotated[Path, typer.Option("--to", help="The directory for the binlog files.")],
     files: Annotated[list[str] | None, typer.Argument(help="Names of binlog files; all by default.")] = None,
@@ -87,7 +125,6 @@ def decrypt(
     decrypt_files(open_archive_from_options(source, config, key_file), files or (), to)
 
 
-@archive_group.command()
 def keys(
     source: _FromArchiveOption = None,
     config: _ConfigFileOption = None,
@@ -106,7 +143,6 @@ def keys(
         raise store.missing_key_error(missing[0])
 
 
-@archive_group.command("import")
 def import_files(
     directory: Annotated[
         Path,
@@ -187,7 +223,6 @@ class ArchiveDamagedError(KingbusError):
     hint = "if the log still has a damaged file, move its object and entry away, and it is archived again"
 
 
-@archive_group.command()
 def verify(
     source: Annotated[
         str | None,
@@ -232,3 +267,44 @@ def verify(
     if faults:
         count = f"{len(faults)} faults" if len(faults) > 1 else "one fault"
         raise ArchiveDamagedError(f"the archive has {count}: {faults[0]['file']}: {faults[0]['problem']}")
+
+
+def restore(
+    source: Annotated[
+        str, typer.Option("--from", help="The archive: a directory, or an s3://, azure:// or gs:// URL.")
+    ],
+    config: ConfigFileOption,
+    data_dir: Annotated[
+        Path | None,
+        typer.Option("--data-dir", help="Data directory to restore into (default: data-dir in the configuration)."),
+    ] = None,
+    first_file: Annotated[
+        str, typer.Option("--first-file", help="First archived binlog file to restore; earlier files are left out.")
+    ] = "",
+    last_file: Annotated[
+        str, typer.Option("--last-file", help="Last archived binlog file to restore; later files are left out.")
+    ] = "",
+    take_over: Annotated[
+        bool,
+        typer.Option(
+            "--take-over",
+            help="Make the restored cluster the lost cluster's successor instead of a trial "
+            "copy, although archive.to differs from --from.",
+        ),
+    ] = False,
+    as_json: JsonOutputOption = False,
+) -> None:
+    """Create the data directory of a new cluster's first node from an archive, after all nodes were lost."""
+    from kingbus.archive.commands.restore import restore_archive_to_data_dir
+
+    summary, notes, steps = restore_archive_to_data_dir(
+        source, config, data_dir, first_file=first_file, last_file=last_file, takes_over=take_over
+    )
+    if as_json:
+        show_json(summary)
+    else:
+        show_fields(label_restore_summary_fields(summary))
+    report_change(f"restored the archive into {summary['data_dir']}", as_json=as_json)
+    for note in notes:
+        print_stderr(note)
+    print_remaining_steps(steps)

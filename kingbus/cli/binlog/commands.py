@@ -9,7 +9,6 @@ import typer
 
 from kingbus.base.api_types import PurgeBinlogs
 from kingbus.cli.binlog.event_rows import decode_rows, show_rows
-from kingbus.cli.binlog.export import export
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
@@ -31,12 +30,10 @@ from kingbus.cli.common.output import (
     show_json,
     show_table,
 )
-from kingbus.recover.commands.find import find
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
-binlog_group = typer.Typer(name="binlog", help="List, search, export or purge the binlog files.", no_args_is_help=True)
 
 REPLICAS_IN_PURGE_WARNING_MAX = 20
 """Before `kingbus binlog purge` deletes files, it warns about the replicas that still need them. At most this many
@@ -64,7 +61,6 @@ _EVENT_COLUMNS = {
 }
 
 
-@binlog_group.command("list")
 def list_files(
     channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
@@ -81,7 +77,6 @@ def list_files(
     show_json(files) if as_json else show_binlog_files(files, _FILE_COLUMNS)
 
 
-@binlog_group.command()
 def purge(
     to: Annotated[str, typer.Option("--to", help="The first file to keep.")] = "",
     before: Annotated[
@@ -187,7 +182,6 @@ def _warn_of_replicas_needing_files(api: AdminClient, channel: str, until: Purge
     return bool(lost)
 
 
-@binlog_group.command()
 def events(
     file: Annotated[str, typer.Argument(help="Name of the file, as in `kingbus binlog list`.")],
     position: Annotated[
@@ -235,7 +229,3 @@ def add_rows(api: AdminClient, channel: str, file: str, events: list[dict[str, A
     decode_rows(
         events, lambda offset, size: node.read_file_range(file, offset, size), gaps=node.fetch_unstored_ranges(file)
     )
-
-
-binlog_group.command()(export)
-binlog_group.command()(find)

@@ -10,14 +10,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import typer
-
 from kingbus.base.api_types import HashData, LogExtentData, NodeStatusData, StateHashData
 from kingbus.base.errors import REPLACE_MEMBER_ADVICE, KingbusError
 from kingbus.base.problems import ProblemCode
 from kingbus.base.progress import ProgressBarUpdate
-from kingbus.cli.cluster.await_stop import await_stop
-from kingbus.cli.cluster.upgrade_check import upgrade_check
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.output import print_stdout, show_json
@@ -26,9 +22,6 @@ from kingbus.cli.common.progress_bar import show_progress_bar
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
-cluster_group = typer.Typer(
-    name="cluster", help="Compare the nodes' data, or see which node can be stopped.", no_args_is_help=True
-)
 
 _HTTP_GONE = 410
 _GREETING_SECONDS_MAX = 5.0
@@ -80,7 +73,6 @@ class MemberAdminClient:
         return self.admin_client.get_storage_state(index=index)
 
 
-@cluster_group.command()
 def scrub(
     admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None, as_json: JsonOutputOption = False
 ) -> None:
@@ -276,7 +268,3 @@ def _compare_state_hashes(all_nodes: _ParallelNodeRequester) -> tuple[str, list[
     raise ComparisonIncompleteError(
         "the nodes' states could not be compared at the same Raft index: try again under less write load"
     )
-
-
-cluster_group.command()(upgrade_check)
-cluster_group.command()(await_stop)

@@ -2,14 +2,13 @@
 | module | contains |
 |---|---|
 | `options`, `option_values`, `server_url` | the shared options, and the parsers of their values |
-| `selection` | the options that select transactions, and a summary of the selection |
 | `errors`, `output`, `progress_bar` | usage errors, tables, JSON output and progress bars |
 | `outcomes` | the exit codes, and the question before a step |
 | `gtid_features` | the refusal of a command that needs GTIDs |
 | `help_sections` | the grouping of commands and options in `--help` |
 | `work_left` | the follow-up steps that a command prints for the operator |
 | `dependent_replicas` | those steps for the replicas of a removed member |
-| `descriptions` | readable status fields of a source, a listener and an archive |
+| `descriptions` | readable status fields of a source and a listener |
 | `connection`, `member_client` | admin API clients, which can fall back to another member |
 | `any_member` | a connection for long-running commands that switches members even with --admin |
 | `logins`, `trust` | the stored logins, and how a node's certificate is verified |

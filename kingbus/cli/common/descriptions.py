@@ -1,5 +1,4 @@
-"""Converts the admin API's status of the source, the replica listener and the archive into label/value pairs that the
-CLI prints.
+"""Converts the admin API's status of the source and the replica listener into label/value pairs that the CLI prints.
 
 Fields that do not apply are left out, while `--json` prints every field.
 """
@@ -7,9 +6,8 @@ Fields that do not apply are left out, while `--json` prints every field.
 from collections.abc import Mapping
 from typing import Any, Final
 
-from kingbus.admin.health.status_rows import are_archive_counts_unknown, describe_failover_readiness
+from kingbus.admin.health.status_rows import describe_failover_readiness
 from kingbus.admin.health.summary import format_duration_rounded_down
-from kingbus.base.texts import format_count_with_noun
 
 ApiStatusData = Mapping[str, Any]
 
@@ -63,7 +61,7 @@ def format_source_status_fields(source: ApiStatusData) -> dict[str, object]:
         "Relay's server id": source.get("syncer_id"),
         "Relay's UUID": source.get("syncer_uuid"),
     }
-    return _non_empty_fields(fields)
+    return drop_empty_fields(fields)
 
 
 def describe_source_encryption(source: ApiStatusData) -> str:
@@ -86,32 +84,7 @@ def format_listener_status_fields(listener: ApiStatusData) -> dict[str, object]:
         "User": listener["user"],
         "Replicas": len(listener["slaves"]),
     }
-    return _non_empty_fields(fields | _binlog_position_fields(listener))
-
-
-def format_archive_status_fields(archive: ApiStatusData) -> dict[str, object]:
-    """Convert the admin API's reply from `/archive` into the label/value pairs that `kingbus archive status` prints."""
-    missing, behind = archive.get("files_missing"), archive["files_behind"]
-    is_unknown = behind is None or are_archive_counts_unknown(archive["files"], archive.get("unreadable"))
-    fields = {
-        "Location": archive["target"],
-        "This node writes to it": archive["archiving"],
-        "This node serves from it": archive["serving"],
-        "Files": "unknown" if is_unknown else archive["files"],
-        "Waiting to be archived": "unknown" if is_unknown else format_count_with_noun(behind, "file"),
-        "Missing": format_count_with_noun(missing, "file") if missing else None,
-        "Backup after the gap": archive.get("backup_after_gap"),
-        "Damaged": archive.get("damaged"),
-        "Not read completely": archive.get("unreadable"),
-        "Oldest file": archive["oldest"],
-        "Newest file": archive["newest"],
-        "Last archived": archive["last_success"],
-        "Recoverable until": archive.get("recoverable_until"),
-        "Recoverable GTIDs": archive.get("recoverable_gtid_set"),
-        "Error": archive["error"],
-        "Failed attempts": archive.get("errors") or None,
-    }
-    return _non_empty_fields(fields)
+    return drop_empty_fields(fields | _binlog_position_fields(listener))
 
 
 def label_restore_summary_fields(summary: ApiStatusData) -> dict[str, object]:
@@ -162,5 +135,5 @@ def _format_retention(source: ApiStatusData) -> str | None:
     return f"{kept} ({'measured' if source.get('is_retention_measured') else 'configured'})"
 
 
-def _non_empty_fields(fields: Mapping[str, object]) -> dict[str, object]:
+def drop_empty_fields(fields: Mapping[str, object]) -> dict[str, object]:
     return {label: value for label, value in fields.items() if value not in (None, "", [])}

@@ -16,6 +16,7 @@ from kingbus.base.files import folder_exists
 from kingbus.base.inputs.addresses import MemberUrl
 from kingbus.base.security.login_files import read_login_file
 from kingbus.base.security.secrets import Secret
+from kingbus.cli import features
 from kingbus.cli.common.logins import StoredClusterLogin
 from kingbus.cli.common.trust import derive_authorities, read_ca_certificates
 
@@ -79,19 +80,22 @@ def read_machine_login() -> MachineLogin | None:
 
 
 def _read(root: Path, config_file: Path | None) -> MachineLogin | None:
+    from kingbus.daemon.config.installed import NODE_CONFIG
     from kingbus.daemon.config.loading import load_sections
-    from kingbus.setup.folder.bundle import GUARD_CA, GUARD_TOKEN, NODE_CONFIG
 
     config = load_sections(config_file or root / NODE_CONFIG, _LOGIN_KEYS)
     own, auth = config.admin_url, config.auth
     if not own.is_https or own.address.is_wildcard or config.cluster_key_file is None:
         return None
     authorities = derive_authorities(config.cluster_key_file, config.data_dir)
-    with suppress(KingbusError):
-        authorities += read_ca_certificates(root / GUARD_CA)
-    # The guard's token comes first, because administrators change their own passwords.
-    guard = read_login_file(root / GUARD_TOKEN)
-    tokens = [guard.newest, *guard.former, read_login_file(auth.token_file).newest]
+    tokens: list[str] = []
+    # Installed tokens, such as the guard's, come first, because administrators change their own passwords.
+    for ca_file, token_file in (name_files() for name_files in features.registered().installed_logins):
+        with suppress(KingbusError):
+            authorities += read_ca_certificates(root / ca_file)
+        installed = read_login_file(root / token_file)
+        tokens += installed.newest, *installed.former
+    tokens.append(read_login_file(auth.token_file).newest)
     if password := read_login_file(auth.first_admin_password_file).newest:
         tokens.append(f"{auth.first_admin}:{password}")
     tokens = list(filter(None, tokens))

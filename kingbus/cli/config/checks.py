@@ -5,22 +5,16 @@ is writable and the disk is large enough. The checks change nothing.
 import os
 import shutil
 from collections.abc import Iterator
-from concurrent.futures import wait
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from kingbus.base.background import run_in_daemon_thread
 from kingbus.base.errors import ConfigProblem
 from kingbus.base.files import folder_exists
-from kingbus.base.inputs.archive_locations import GCS
 from kingbus.base.inputs.units import format_size
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli import features
 
 if TYPE_CHECKING:
     from kingbus.daemon.config import Config
-    from kingbus.daemon.config.credentials import Credentials
-
-ARCHIVE_CHECK_SECONDS_MAX: Final = 10.0
 
 
 def find_startup_problems(config: Config, *, joins: bool = False) -> Iterator[ConfigProblem]:
@@ -33,27 +27,13 @@ def find_startup_problems(config: Config, *, joins: bool = False) -> Iterator[Co
 
     problems = find_secret_loading_problems(config, os.environ)
     yield from problems
-    if not any(each.key in {"archive.to", "archive.credentials-file"} for each in problems):
-        yield from _find_google_file_problems(config)
+    for find in features.registered().config_problems:
+        yield from find(config, problems)
     yield from find_source_config_problems(config)
     yield from find_exposure_problems(config, joins=joins)
     for key, path in (("data-dir", config.data_dir), ("log-dir", config.log_dir)):
         if path is not None and not folder_exists(place := _nearest_existing_path(path)):
             yield ConfigProblem(key=key, message=f"{place} is not a directory")
-
-
-def _find_google_file_problems(config: Config) -> Iterator[ConfigProblem]:
-    """Let Google's SDK judge the file of credentials. A node starts despite a bad one, but archives nothing."""
-    archive = config.archive
-    if archive is None or archive.location.kind is not GCS or archive.credentials_file is None:
-        return
-    from kingbus.archive.errors import ArchiveStorageError
-    from kingbus.archive.stores.gcs_login import check_credentials_file
-
-    try:
-        check_credentials_file(archive.credentials_file)
-    except ArchiveStorageError as error:
-        yield ConfigProblem(key="archive.credentials-file", message=error.explain())
 
 
 def _nearest_existing_path(path: Path) -> Path:
@@ -80,34 +60,6 @@ def find_machine_specific_warnings(config: Config, *, joins: bool = False) -> It
             "initial-cluster: not given, so this node starts a new cluster by itself; for one "
             "cluster of several nodes list them all, or add this one with kingbus join"
         )
-
-
-def find_archive_key_warnings(config: Config, credentials: Credentials) -> Iterator[str]:
-    """Check that the configured encryption key matches the binlog archive, and yield a warning if the archive cannot be
-    read. Raises UsageError if the key is wrong or missing.
-
-    A bucket is contacted only if encryption is configured, so that `kingbus config check` otherwise works offline.
-    """
-    archive = config.archive
-    if archive is None or (archive.location.directory is None and archive.encrypt is None):
-        return
-    from kingbus.archive.errors import ArchiveEncryptionKeyError, ArchiveStorageError
-    from kingbus.archive.node.wiring import create_archive_store
-    from kingbus.daemon.startup.options import NodeOptions
-
-    def check() -> None:
-        create_archive_store(NodeOptions(config=config, credentials=credentials)).require_needed_encryption_keys()
-
-    checked = run_in_daemon_thread(check)
-    try:
-        if not wait([checked], ARCHIVE_CHECK_SECONDS_MAX).done:
-            raise ArchiveStorageError(f"{archive.to} does not answer")
-        checked.result()
-    except ArchiveEncryptionKeyError as error:
-        raise UsageError(str(error)) from None
-    except ArchiveStorageError as error:
-        if archive.encrypt is not None:
-            yield f"archive.encrypt.key-file: the key was not compared with the archive, which cannot be read: {error}"
 
 
 def _data_dir_has_member(config: Config) -> bool:

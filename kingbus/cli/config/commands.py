@@ -9,18 +9,14 @@ from typing import Annotated
 
 import typer
 
+from kingbus.cli import features
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, TokenFileOption
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.cli.config.file import load_config_or_print_problems
 
-config_group = typer.Typer(
-    name="config", help="Check a configuration file, or reload password files.", no_args_is_help=True
-)
 
-
-@config_group.command()
 def reload(admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None) -> None:
     """Make a running node read its password files again, as SIGHUP does."""
     with create_admin_client(admin, token_file, asks_others=False) as api:
@@ -32,7 +28,6 @@ def reload(admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOptio
     print_stdout(f"the node at {api.url} has read its files again")
 
 
-@config_group.command("check")
 def check(
     file: Annotated[Path, typer.Argument(help="The configuration file.")],
     join: Annotated[bool, typer.Option("--join", help="Check it for `join`: peer-url may be a wildcard.")] = False,
@@ -42,7 +37,7 @@ def check(
     The command also reads the tokens, passwords, certificates and keys that a starting node would read. It warns if the
     disk is too small for reserve-data-size, or if the node would start a new cluster by itself.
     """
-    from kingbus.cli.config.checks import find_archive_key_warnings, find_machine_specific_warnings
+    from kingbus.cli.config.checks import find_machine_specific_warnings
     from kingbus.daemon.config.credentials import find_user_file_warnings, read_credentials
 
     found = load_config_or_print_problems(file, joins=join, as_start=True)
@@ -52,7 +47,7 @@ def check(
         credentials.warnings(),
         find_user_file_warnings(found),
         find_machine_specific_warnings(found, joins=join),
-        find_archive_key_warnings(found, credentials),
+        *(find(found, credentials) for find in features.registered().config_warnings),
     )
     for warning in chain(*doubts):
         print_stderr(f"{file}: warning: {warning}")

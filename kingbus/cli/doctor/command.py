@@ -28,6 +28,8 @@ from kingbus.admin.health.next_step import Plan, choose_next_step
 from kingbus.admin.health.report import ClusterHealthReport, list_connected_replicas
 from kingbus.admin.health.status_rows import build_replica_display_names, receiver_status_by_channel
 from kingbus.admin.health.verdict import DOWN, ClusterHealthVerdict, derive_cluster_verdict
+from kingbus.cli import features
+from kingbus.cli.command_line import ServerExamination
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import password, reject_password_in_user_name
@@ -52,7 +54,6 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from kingbus.base.security.secrets import Secret
-    from kingbus.failover.readiness.runner import ChannelReadiness
 
 _REPLICA_HINT: Final = "with --replica-user NAME, doctor also checks what they have applied"
 _UNMEASURED_HINT: Final = "it is only configured so far. The relay warns if it sees the provider purge sooner"
@@ -109,17 +110,13 @@ def doctor(
     secret = _read_replica_password(replica_user, password_file)
     if user is None and target_password_file is not None:
         raise UsageError("--target-password-file is for --as")
-    servers = iter_recorded_servers(admin, token_file, None)
-    account = None if user is None else build_operator_account("--as", user, target_password_file, servers=servers)
+    servers = None if user is None else _begin_examination(user, target_password_file, admin, token_file)
     not_asked: list[dict[str, str]] = []
     is_alone, report, scope = False, None, ""
     try:
         report = fetch_cluster_health_report(admin, token_file)
-        if account is not None:
-            from kingbus.failover.commands.readiness import report_crashes_of_restarted_servers
-
-            if report_crashes_of_restarted_servers(report, admin, token_file, account):
-                report = fetch_cluster_health_report(admin, token_file)
+        if servers is not None and servers.report_crashes(report):
+            report = fetch_cluster_health_report(admin, token_file)
     except NodeWaitingError as waiting:
         verdict, findings = judge_waiting_node(waiting)
     except AdminApiError as error:
@@ -134,7 +131,7 @@ def doctor(
         findings = sort_by_severity(gather_findings(report, admin, token_file, more_findings))
         unmeasured = list_sources_with_unmeasured_retention(report)
         not_asked += [{"subject": f"binlog retention of {each}", "reason": _UNMEASURED_HINT} for each in unmeasured]
-        if account is None:
+        if servers is None:
             unknown = list_sources_with_unknown_retention(report)
             not_asked += [{"subject": f"binlog retention of {each}", "reason": _RETENTION_HINT} for each in unknown]
             scope = ", but the source's binlog retention is unknown" if unknown else ""
@@ -149,28 +146,18 @@ def doctor(
         verdict = derive_cluster_verdict(report["cluster"], findings)
     plan = choose_next_step(report, findings, **connection_options(admin, token_file))
     status = worst_finding_level(findings)
-    sites: list[ChannelReadiness] = []
-    if account is not None:
-        # Import the readiness checks only here, so that `kingbus doctor` without --as starts quickly.
-        from kingbus.failover.commands.readiness import (
-            assess_database_server_readiness,
-            readiness_as_json,
-            show_readiness,
-        )
-
-        outage = verdict.reason if verdict.status == DOWN else ""
-        sites = assess_database_server_readiness(report, admin, token_file, account, outage=outage)
-        if status == OK and any(each.has_blocking_problems for each in sites):
+    if servers is not None:
+        servers.assess(report, outage=verdict.reason if verdict.status == DOWN else "")
+        if status == OK and servers.has_blocking_problems:
             status = WARNING
     notes = _list_notes(report)
     if as_json:
         listed = [_finding_to_json(finding) for finding in findings]
         own = {"status": status, "findings": listed, "not_asked": not_asked} | ({"notes": notes} if notes else {})
-        more = {"readiness": [readiness_as_json(each) for each in sites]} if sites else {}
-        show_json(own | more | verdict_as_json(verdict, findings, plan))
+        show_json(own | (servers.as_json() if servers else {}) | verdict_as_json(verdict, findings, plan))
     else:
         if findings or status == OK:
-            if any(server.unmet_requirements for site in sites for server in site.servers):
+            if servers is not None and servers.has_advice:
                 scope = " in the cluster, but see the advice for the database servers below"
             _print_plan(plan, is_alone=is_alone, scope=scope)
         else:
@@ -178,15 +165,21 @@ def doctor(
                 "WARNING the cluster has no problem now, but the database servers are not ready "
                 "for every feature listed below"
             )
-        for site in sites:
-            print_stdout("")
-            show_readiness(site)
+        if servers is not None:
+            servers.show()
         for note in notes:
             print_stderr(f"kingbus: note: {note}")
         for skipped in not_asked:
             print_stderr(f"kingbus: not checked: {skipped['subject']}: {skipped['reason']}")
     if code := EXIT_CODE_BY_LEVEL[status]:
         raise typer.Exit(code)
+
+
+def _begin_examination(user: str, password_file: Path | None, admin: str, token_file: Path | None) -> ServerExamination:
+    if (examine := features.registered().examine_servers) is None:
+        raise UsageError("--as needs the failover feature, which this program lacks")
+    servers = iter_recorded_servers(admin, token_file, None)
+    return examine(admin, token_file, build_operator_account("--as", user, password_file, servers=servers))
 
 
 def _list_notes(report: ClusterHealthReport | None) -> list[str]:

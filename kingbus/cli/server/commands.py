@@ -34,9 +34,6 @@ from kingbus.cli.common.output import (
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
 
-server_group = typer.Typer(
-    name="server", help="Start, stop or check the listener that replicas connect to.", no_args_is_help=True
-)
 
 CHECK_TIMEOUT_SECONDS_MAX = 3600
 
@@ -53,7 +50,6 @@ _REPLICA_COLUMNS = {
 }
 
 
-@server_group.command()
 def start(
     addr: Annotated[str, typer.Option("--addr", help="HOST:PORT to listen on.")],
     user: Annotated[str | None, typer.Option("--user", help="A user for replicas to create at this node only.")] = None,
@@ -136,7 +132,6 @@ def _is_listener_admin(api: AdminClient, user: str) -> bool:
     return any(each["name"] == user and each["role"] == "admin" and node in each["listener_of"] for each in users)
 
 
-@server_group.command()
 def stop(
     channel: ChannelOption = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None
 ) -> None:
@@ -146,7 +141,6 @@ def stop(
     print_stdout(f"the node at {api.url} no longer listens for replicas{format_channel_suffix(channel)}")
 
 
-@server_group.command()
 def status(
     channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
@@ -165,7 +159,6 @@ def status(
         show_table(replicas, _REPLICA_COLUMNS)
 
 
-@server_group.command()
 def check(
     user: Annotated[str, typer.Option("--user", help="The user that replicas log in as.")],
     password_file: PasswordFileOption = None,

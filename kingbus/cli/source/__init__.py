@@ -1,3 +1,1 @@
-"""Implements `kingbus source`, the commands that configure, inspect and fail over the MySQL server whose binlog the
-cluster relays.
-"""
+"""Implements `kingbus source`, the commands that configure and inspect the MySQL server whose binlog is relayed."""

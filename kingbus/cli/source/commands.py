@@ -38,7 +38,6 @@ from kingbus.cli.common.output import (
     show_fields,
     show_json,
 )
-from kingbus.cli.source.check import check
 from kingbus.cli.source.options import (
     AwsRegionOption,
     LoginOption,
@@ -50,25 +49,12 @@ from kingbus.cli.source.options import (
     check_aws_region_option,
     read_source_password,
 )
-from kingbus.failover.commands.failover import candidates, failover
-from kingbus.failover.commands.give_up import give_up
-from kingbus.failover.commands.guard import guard
-from kingbus.failover.commands.maintenance import maintenance
-from kingbus.failover.commands.review import review
-from kingbus.failover.commands.roles import call_off, fence, rejoin, semi_sync
-from kingbus.failover.shared.next_source import API_REQUEST_SECONDS_MAX
-
-source_group = typer.Typer(
-    name="source",
-    help="Set the source, protect it with semi-sync and guards, or promote a replica (failover).",
-    no_args_is_help=True,
-)
 
 DEFAULT_CONNECT_TIMEOUT_SECONDS = 60
 """The default timeout for each step of the relay's login to the source (configuration key `source.connect-timeout`)."""
+_SEARCH_REPLY_SECONDS_MAX = 30.0
 
 
-@source_group.command("set")
 def set_source(
     addr: Annotated[str | None, typer.Option("--addr", help="HOST:PORT, or several separated by commas.")] = None,
     user: Annotated[str | None, typer.Option("--user", help="A user with REPLICATION SLAVE.")] = None,
@@ -163,7 +149,6 @@ def _drop_none_values(settings: Mapping[str, object]) -> dict[str, object]:
     return {name: value for name, value in settings.items() if value is not None}
 
 
-@source_group.command("password")
 def change_password(
     password_file: PasswordFileOption = None,
     channel: ChannelOption = "",
@@ -181,7 +166,6 @@ def change_password(
     print_stdout(f"stored the new password for the source{format_channel_suffix(channel)}")
 
 
-@source_group.command()
 def start(
     channel: ChannelOption = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None
 ) -> None:
@@ -191,7 +175,6 @@ def start(
     print_stdout(f"started the receiver{format_channel_suffix(channel)}")
 
 
-@source_group.command()
 def stop(
     channel: ChannelOption = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None
 ) -> None:
@@ -208,7 +191,6 @@ def stop(
                 print_stdout(f"Warning: {waiting}. {ways}")
 
 
-@source_group.command("accept-gap")
 def accept_gap(
     gtid_set: Annotated[
         list[str],
@@ -243,7 +225,7 @@ def _accept_gap_before_place(place: str, channel: str, admin: str, token_file: P
         done = repeat_while_searching(
             ClusterConnection(stack, admin, token_file),
             lambda api, _is_again: api.put_binlog_syncer_accept_gap(
-                {"place": place}, channel=channel, seconds=API_REQUEST_SECONDS_MAX
+                {"place": place}, channel=channel, seconds=_SEARCH_REPLY_SECONDS_MAX
             ),
             lambda line: print_stderr(f"kingbus: {line}"),
         )
@@ -254,7 +236,6 @@ def _accept_gap_before_place(place: str, channel: str, admin: str, token_file: P
     )
 
 
-@source_group.command()
 def forget(
     addr: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A stored address.")],
     channel: ChannelOption = "",
@@ -269,29 +250,6 @@ def forget(
     print_stdout(f"{addr} is not a candidate any more")
 
 
-@source_group.command()
-def reseeded(
-    server: Annotated[
-        str,
-        typer.Argument(
-            metavar="UUID", help="The server's server_uuid; for MariaDB, mariadb-server-ID with its server id."
-        ),
-    ],
-    channel: ChannelOption = "",
-    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
-    token_file: TokenFileOption = None,
-) -> None:
-    """Declare that a suspect server (one whose rows may differ from the source's) has all rows, without
-    comparing them.
-    """
-    if ":" in server:
-        raise UsageError(f"{server} is an address; `kingbus instance list --json` has its identity")
-    with create_admin_client(admin, token_file) as api:
-        api.put_binlog_syncer_reseeded({"server_uuid": server}, channel=channel)
-    print_stdout(f"{server} may become the source again, unless it keeps replicating with a replication filter")
-
-
-@source_group.command("clear-incident")
 def clear_incident(
     channel: ChannelOption = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None
 ) -> None:
@@ -301,20 +259,6 @@ def clear_incident(
     print_stdout(f"no incident is on record{format_channel_suffix(channel)} any more")
 
 
-@source_group.command("clear-failures")
-def clear_failures(
-    channel: ChannelOption = "", admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None
-) -> None:
-    """Stop reporting a guard's failed hook, once you have moved the applications.
-
-    It clears the guards' other failures too. A guard that fails again reports that again.
-    """
-    with create_admin_client(admin, token_file) as api:
-        api.delete_binlog_syncer_guard_failures(channel=channel)
-    print_stdout(f"no failure of a guard is on record{format_channel_suffix(channel)} any more")
-
-
-@source_group.command()
 def status(
     channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
@@ -330,16 +274,3 @@ def status(
     show_fields(format_source_status_fields(reply))
     for each in reply["problems"]:
         print_prose(f"! {each['text']} ({each['action']})")
-
-
-source_group.command()(check)
-source_group.command()(candidates)
-source_group.command()(failover)
-source_group.command()(call_off)
-source_group.command()(review)
-source_group.command()(rejoin)
-source_group.command()(fence)
-source_group.command()(guard)
-source_group.command()(maintenance)
-source_group.command()(semi_sync)
-source_group.command()(give_up)

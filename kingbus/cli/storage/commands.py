@@ -1,4 +1,4 @@
-"""Defines the `kingbus storage` subcommands, which verify, repair or restore the data directory of a stopped node."""
+"""Defines the `kingbus storage` subcommands, which verify, repair or recover the data directory of a stopped node."""
 
 import sys
 from contextlib import ExitStack
@@ -13,9 +13,9 @@ from kingbus.base.inputs.units import format_size
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import label_restore_summary_fields
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import ClusterKeyFileOption, ConfigFileOption, JsonOutputOption, TokenFileOption
+from kingbus.cli.common.options import ClusterKeyFileOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.outcomes import is_on_terminal
-from kingbus.cli.common.output import print_stderr, print_stdout, report_change, show_fields, show_json
+from kingbus.cli.common.output import print_stderr, print_stdout, show_fields, show_json
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.work_left import print_remaining_steps
 from kingbus.cli.storage import next_steps
@@ -24,10 +24,6 @@ from kingbus.cluster.storage.errors import CorruptRecordError, DamagedDatabaseEr
 if TYPE_CHECKING:
     from kingbus.cluster.storage.directory import DataDirectory
     from kingbus.cluster.storage.verify import VerifyProgress
-
-storage_group = typer.Typer(
-    name="storage", help="Verify, repair or restore a stopped node's data.", no_args_is_help=True
-)
 
 
 class DamagedLogError(KingbusError):
@@ -40,7 +36,6 @@ class NodeNameNotConfirmedError(KingbusError):
     """The user typed the wrong node name when asked to confirm `kingbus storage recover`, so nothing was changed."""
 
 
-@storage_group.command()
 def verify(
     data_dir: Annotated[Path, typer.Option("--data-dir", help="The node's data directory.")],
     key_file: ClusterKeyFileOption = None,
@@ -151,7 +146,6 @@ def _verify_raft_log_records(log: Path, keys: Any) -> VerifyProgress:
     return report
 
 
-@storage_group.command()
 def repair(
     data_dir: Annotated[Path, typer.Option("--data-dir", help="The node's data directory.")],
     source: Annotated[str, typer.Option("--from", help="Admin URL of a member that is up.")],
@@ -181,7 +175,6 @@ def repair(
         print_remaining_steps(["start the node, then compare the members: `kingbus cluster scrub`"])
 
 
-@storage_group.command()
 def recover(
     data_dir: Annotated[Path, typer.Option("--data-dir", help="The node's data directory.")],
     force_new_cluster: Annotated[
@@ -221,48 +214,6 @@ def recover(
     print_stderr(f"{member.name} is the only voter of the new cluster {cluster_id:x}")
     steps = next_steps.after_site_recovery if key_file and is_from_bundle(key_file) else next_steps.after_recovery
     print_remaining_steps(next_steps.after_paused_recovery() if pauses_node else steps(member.name))
-
-
-@storage_group.command()
-def restore(
-    source: Annotated[
-        str, typer.Option("--from", help="The archive: a directory, or an s3://, azure:// or gs:// URL.")
-    ],
-    config: ConfigFileOption,
-    data_dir: Annotated[
-        Path | None,
-        typer.Option("--data-dir", help="Data directory to restore into (default: data-dir in the configuration)."),
-    ] = None,
-    first_file: Annotated[
-        str, typer.Option("--first-file", help="First archived binlog file to restore; earlier files are left out.")
-    ] = "",
-    last_file: Annotated[
-        str, typer.Option("--last-file", help="Last archived binlog file to restore; later files are left out.")
-    ] = "",
-    take_over: Annotated[
-        bool,
-        typer.Option(
-            "--take-over",
-            help="Make the restored cluster the lost cluster's successor instead of a trial "
-            "copy, although archive.to differs from --from.",
-        ),
-    ] = False,
-    as_json: JsonOutputOption = False,
-) -> None:
-    """Create the data directory of a new cluster's first node from an archive, after all nodes were lost."""
-    from kingbus.archive.commands.restore import restore_archive_to_data_dir
-
-    summary, notes, steps = restore_archive_to_data_dir(
-        source, config, data_dir, first_file=first_file, last_file=last_file, takes_over=take_over
-    )
-    if as_json:
-        show_json(summary)
-    else:
-        show_fields(label_restore_summary_fields(summary))
-    report_change(f"restored the archive into {summary['data_dir']}", as_json=as_json)
-    for note in notes:
-        print_stderr(note)
-    print_remaining_steps(steps)
 
 
 def _confirm_node_name(name: str, given: str) -> None:

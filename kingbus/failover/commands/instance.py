@@ -19,13 +19,6 @@ from kingbus.cli.common.options import (
 )
 from kingbus.cli.common.output import print_prose, print_stdout, show_json, show_table
 from kingbus.cli.source.logins import parse_address_option, spell_as_recorded
-from kingbus.failover.commands.instance_accounts import copy_accounts
-from kingbus.failover.commands.instance_setup import add, seed
-from kingbus.failover.commands.instance_verify import verify
-
-instance_group = typer.Typer(
-    name="instance", help="The database servers: list them, seed or add a replica.", no_args_is_help=True
-)
 
 _INSTANCE_TABLE_COLUMNS = {
     "address": "INSTANCE",
@@ -39,7 +32,6 @@ _INSTANCE_TABLE_COLUMNS = {
 }
 
 
-@instance_group.command("list")
 def list_instances(
     channel: ChannelOption = "",
     admin: AdminUrlOption = DEFAULT_ADMIN_URL,
@@ -58,13 +50,6 @@ def list_instances(
     print_prose(*(f"{each['address']}: {each['hint']}" for each in rows if each["hint"]))
 
 
-instance_group.command()(add)
-instance_group.command()(seed)
-instance_group.command("copy-accounts")(copy_accounts)
-instance_group.command()(verify)
-
-
-@instance_group.command("set")
 def set_instance(
     server: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A recorded server.")],
     priority: Annotated[
@@ -104,7 +89,6 @@ def set_instance(
             print_stdout(f"{address} has the priority {priority}")
 
 
-@instance_group.command()
 def remove(
     server: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A recorded server other than the source.")],
     channel: ChannelOption = "",

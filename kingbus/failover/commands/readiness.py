@@ -4,6 +4,7 @@ grants allow relaying, semi-sync, automatic failover and undo.
 
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -32,52 +33,67 @@ _READINESS_STEP_TITLES: Final = {
 }
 
 
-def report_crashes_of_restarted_servers(
-    report: ClusterHealthReport, admin: str, token_file: Path | None, account: OperatorAccount
-) -> bool:
-    """Log in to each database server that has restarted since it was last checked, and report to the cluster whether
-    the server crashed. Return whether there was any such server.
+@dataclass(slots=True)
+class ReadinessExamination:
+    """The `ServerExamination` of `kingbus doctor --as`."""
 
-    If so, the caller must fetch `report` again, because the old report would still advise running
-    `kingbus doctor --as`.
-    """
-    restarted = [
-        (channel, row["address"])
-        for channel, source in receiver_status_by_channel(report).items()
-        for row in source.get("instances") or ()
-        if row.get("is_unexamined")
-    ]
-    with ExitStack() as stack:
-        member = LazyClusterConnection(stack, admin, token_file)
-        for channel, address in restarted:
-            report_whether_server_crashed(member, channel, account, address)
-    return bool(restarted)
+    admin: str
+    token_file: Path | None
+    account: OperatorAccount
+    sites: list[ChannelReadiness] = field(default_factory=list)
 
+    def report_crashes(self, report: ClusterHealthReport) -> bool:
+        """Log in to each database server that has restarted since it was last checked, and report to the cluster
+        whether the server crashed. Return whether there was any such server.
 
-def assess_database_server_readiness(
-    report: ClusterHealthReport | None, admin: str, token_file: Path | None, account: OperatorAccount, *, outage: str
-) -> list[ChannelReadiness]:
-    """Check whether each replication channel's database servers are configured for relaying, semi-sync, automatic
-    failover and `kingbus recover undo`. `report` is the cluster's health report, or None if the kingbus node did not
-    answer.
-    """
-    if report is None:
-        return [
-            readiness_of_uncheckable_channel(
-                "", "the node does not answer, so the database servers to check are unknown"
-            )
+        If so, the caller must fetch `report` again, because the old report would still advise running
+        `kingbus doctor --as`.
+        """
+        restarted = [
+            (channel, row["address"])
+            for channel, source in receiver_status_by_channel(report).items()
+            for row in source.get("instances") or ()
+            if row.get("is_unexamined")
         ]
-    found = []
-    with ExitStack() as stack:
-        member = LazyClusterConnection(stack, admin, token_file)
-        for name in [each["name"] for each in report["channels"] if each["source"]] or [""]:
-            try:
-                found.append(assess_channel_readiness(member, name, account, outage=outage))
-            except AdminApiError as error:
-                found.append(
-                    readiness_of_uncheckable_channel(name, f"the servers could not be listed: {error}", error.hint)
-                )
-    return found
+        with ExitStack() as stack:
+            member = LazyClusterConnection(stack, self.admin, self.token_file)
+            for channel, address in restarted:
+                report_whether_server_crashed(member, channel, self.account, address)
+        return bool(restarted)
+
+    def assess(self, report: ClusterHealthReport | None, *, outage: str) -> None:
+        """Check whether each replication channel's database servers are configured for relaying, semi-sync, automatic
+        failover and `kingbus recover undo`. `report` is the cluster's health report, or None if the kingbus node did
+        not answer.
+        """
+        if report is None:
+            why = "the node does not answer, so the database servers to check are unknown"
+            self.sites.append(readiness_of_uncheckable_channel("", why))
+            return
+        with ExitStack() as stack:
+            member = LazyClusterConnection(stack, self.admin, self.token_file)
+            for name in [each["name"] for each in report["channels"] if each["source"]] or [""]:
+                try:
+                    self.sites.append(assess_channel_readiness(member, name, self.account, outage=outage))
+                except AdminApiError as error:
+                    why = f"the servers could not be listed: {error}"
+                    self.sites.append(readiness_of_uncheckable_channel(name, why, error.hint))
+
+    @property
+    def has_blocking_problems(self) -> bool:
+        return any(site.has_blocking_problems for site in self.sites)
+
+    @property
+    def has_advice(self) -> bool:
+        return any(server.unmet_requirements for site in self.sites for server in site.servers)
+
+    def as_json(self) -> dict[str, object]:
+        return {"readiness": [readiness_as_json(site) for site in self.sites]}
+
+    def show(self) -> None:
+        for site in self.sites:
+            print_prose("")
+            show_readiness(site)
 
 
 def readiness_as_json(site: ChannelReadiness) -> dict[str, Any]:

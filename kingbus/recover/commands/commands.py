@@ -27,7 +27,6 @@ from kingbus.cli.common.options import (
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_fields, show_json
 from kingbus.recover.commands import options as shared
-from kingbus.recover.commands import recoveries
 from kingbus.recover.commands.options import (
     OmittedTransactions,
     TargetLogin,
@@ -40,7 +39,6 @@ from kingbus.recover.commands.options import (
     parse_recovery_target_options,
     warn_if_inexact,
 )
-from kingbus.recover.commands.undo import undo
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -51,9 +49,6 @@ if TYPE_CHECKING:
     from kingbus.recover.run.runner import PointInTimeRecovery
     from kingbus.recover.run.target import RestoredServer
 
-recover_group = typer.Typer(
-    name="recover", help="Fix a mistake: undo it, or recover to a point in time.", no_args_is_help=True
-)
 
 BackupGtidsOption = Annotated[
     str | None, typer.Option("--backup-gtids", help="The GTID set that the backup contains; '' for an empty server.")
@@ -99,7 +94,6 @@ LISTED_DEPENDENT_TRANSACTIONS_MAX = 100_000
 _EXPORT_INSTEAD_TEXT = "apply the files from the backup's position on, which `kingbus binlog export` writes"
 
 
-@recover_group.command()
 def plan(
     backup_gtids: BackupGtidsOption = None,
     backup: BackupPathOption = None,
@@ -241,7 +235,6 @@ def plan(
         raise typer.Exit(ExitCode.FAILED)
 
 
-@recover_group.command()
 def run(
     target: shared.TargetOption,
     user: shared.TargetUserOption = None,
@@ -508,12 +501,6 @@ def _print_recovered_tables(recovery: PointInTimeRecovery) -> None:
     print_stdout(
         "The server's GTID set also counts the skipped changes of all other tables, so it cannot become the source."
     )
-
-
-recover_group.command()(undo)
-recover_group.command()(recoveries.begin)
-recover_group.command("list")(recoveries.list_recoveries)
-recover_group.command()(recoveries.remove)
 
 
 def _fetch_newest_as_recovery_target(api: AdminClient, channel: str) -> tuple[BeginRecovery, str]:

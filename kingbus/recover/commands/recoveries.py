@@ -2,11 +2,13 @@
 temporary replication user for whom the relay's binlog ends at a chosen transaction.
 """
 
+from collections.abc import Iterable
 from functools import partial
 from typing import Annotated
 
 import typer
 
+from kingbus.base.api_types import RecoveryData
 from kingbus.base.errors import UnacceptedRiskError
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
@@ -151,9 +153,13 @@ def list_recoveries(
     """
     with create_admin_client(admin, token_file) as api:
         found = api.get_recoveries()
-    show_json(found) if as_json else show_table(
-        [{**recovery, **recovery["end"]} for recovery in found], RECOVERY_TABLE_COLUMNS
-    )
+    show_json(found) if as_json else show_recoveries(found)
+
+
+def show_recoveries(found: Iterable[RecoveryData], *title: str) -> None:
+    """Print the lines of `title`, and then the table of these recoveries."""
+    print_stdout(*title)
+    show_table([{**each, **each["end"]} for each in found], RECOVERY_TABLE_COLUMNS)
 
 
 def remove(

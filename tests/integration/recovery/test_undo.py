@@ -7,13 +7,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import typer
 from typer.testing import CliRunner
 
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.security.secrets import Secret
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.mysql.statements.statement import QualifiedTableName
-from kingbus.recover.commands.commands import recover_group
+from kingbus.recover.commands.undo import undo
 from kingbus.recover.undo import rights
 from kingbus.recover.undo.session import Session
 from tests.support.installations import MARIADB, MYSQL_57, Installation
@@ -90,9 +91,11 @@ class Shop:
         before = self.rows()
         places = ["--target", f"mysql://dba@127.0.0.1:{self.source.port}"]
         places += ["--admin", self.cluster.nodes[0].admin_url]
+        app = typer.Typer()
+        app.command()(undo)
         done = CliRunner().invoke(
-            recover_group,
-            ["undo", *words, *(each for each in self.consent if each != refused), *places, "--json"],
+            app,
+            [*words, *(each for each in self.consent if each != refused), *places, "--json"],
             env={"KINGBUS_TARGET_PASSWORD": "pw"},
             catch_exceptions=False,
         )

@@ -1,11 +1,13 @@
-"""`kingbus ca issue`, `issued`, `revoke` and `revoked`: certificates for clients.
+"""Defines the `kingbus ca` subcommands, which show and rotate the cluster's built-in certificate authority, and issue,
+list and revoke certificates for clients.
 
 A client's private key is created by the command, and is never sent to the cluster.
 """
 
 import os
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import typer
 
@@ -14,9 +16,74 @@ from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.option_values import create_private_file, parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.output import print_stdout, report_change, show_json, show_table
+from kingbus.cli.config.file import cluster_key_file_path, load_config_or_print_problems
+from kingbus.cli.key import ForceRotationOption, warn_of_clients
+
+_LocalNodeConfigOption = Annotated[
+    Path | None,
+    typer.Option(
+        "--config",
+        help="Derive the CA from the cluster key of the local node with this configuration file, "
+        "without contacting a node.",
+    ),
+]
 
 _ISSUED_TABLE_COLUMNS = {"name": "NAME", "expires": "EXPIRES", "outdated": "OUTDATED"}
 _REVOKED_TABLE_COLUMNS = {"name": "NAME", "revoked": "REVOKED"}
+
+
+def show(
+    config: _LocalNodeConfigOption = None,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFileOption = None,
+    as_json: JsonOutputOption = False,
+) -> None:
+    """Print the cluster's CA certificate (PEM) and its fingerprint, for use with --ca or in other TLS clients."""
+    found: Mapping[str, Any]
+    if config is None:
+        with create_admin_client(admin, token_file) as api:
+            found = api.get_authority()
+    else:
+        found = _derive_ca_from_local_cluster_key(config)
+    if as_json:
+        show_json(found)
+        return
+    print_stdout(f"# SHA-256 of the authority's public key: {found['fingerprint']}")
+    print_stdout(*found["certificate"].rstrip().splitlines())
+
+
+def _derive_ca_from_local_cluster_key(file: Path) -> dict[str, str]:
+    """Compute the cluster's CA certificate and fingerprint from the cluster key of the node whose configuration is in
+    `file`, without contacting any node. Raises SecretError if the key cannot be read.
+    """
+    from kingbus.base.security.authority import read_ca_generation_file
+    from kingbus.base.security.secrets import ClusterKeyring
+    from kingbus.cluster.storage.layout import CERTIFICATE_AUTHORITY_FILE
+
+    config = load_config_or_print_problems(file)
+    trust = read_ca_generation_file(
+        config.data_dir / CERTIFICATE_AUTHORITY_FILE, ClusterKeyring.load(cluster_key_file_path(config))
+    )
+    return {"fingerprint": trust.authority.fingerprint, "certificate": trust.accepted_authorities_pem()}
+
+
+def rotate_authority(
+    force: ForceRotationOption = False,
+    admin: AdminUrlOption = DEFAULT_ADMIN_URL,
+    token_file: TokenFileOption = None,
+    as_json: JsonOutputOption = False,
+) -> None:
+    """Issue new certificates for the members, and stop accepting their earlier certificates."""
+    with create_admin_client(admin, token_file) as api:
+        changed = api.post_cluster_ca_rotate({"force": True} if force else None)
+        warn_of_clients(changed.get("clients"))
+    if as_json:
+        show_json(changed)
+    else:
+        print_stdout(
+            "the members' certificates were rotated: certificates of generation "
+            f"{changed['generation']} are valid from now on"
+        )
 
 
 def issue(

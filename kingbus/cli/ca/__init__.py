@@ -1,1 +1,0 @@
-"""`kingbus ca`: the cluster's certificate authority, and the certificates of clients."""
