@@ -1,7 +1,8 @@
 """Runs a node as a process: takes the options and returns the exit code.
 
 This module starts the event loop, sets up logging, reports the error that ends the process, and closes everything that
-was opened. It must not depend on the components of a node.
+was opened. `startup.start` has the phases of opening the node. This module must not depend on the components of a
+node.
 """
 
 import gc
@@ -72,7 +73,7 @@ def main(options: NodeOptions) -> int:
     stop, watch = ShutdownRequest(), EventLoopLatencyRecorder()
     with stop.handle_signals_outside_loop():
         try:
-            trio.run(_run_node_with_signal_handling, options, stop, clock=IdleReadingClock(watch), instruments=[watch])
+            trio.run(_run_process, options, stop, clock=IdleReadingClock(watch), instruments=[watch])
         except BaseException as error:
             first = _first_error_in_group(error)
             add_open_files_hint(first)
@@ -89,44 +90,23 @@ def main(options: NodeOptions) -> int:
     return 0
 
 
-def _first_error_in_group(error: BaseException) -> BaseException:
-    """Return the first error in an exception group, which explains more than the group does."""
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error
-
-
-async def _run_node_with_signal_handling(options: NodeOptions, stop: ShutdownRequest) -> None:
+async def _run_process(options: NodeOptions, stop: ShutdownRequest) -> None:
+    """Do what a process does only once, such as binding the ports, and run the node until it is to stop."""
     async with trio.open_nursery() as nursery:
         await nursery.start(stop.watch_for_stop_signals)
         nursery.start_soon(own_delay.watch)
         await suspend_watchdog()
-        readiness = Readiness()
+        readiness, runner = Readiness(), BlockingCallRunner(32)
         nursery.start_soon(readiness.inform_service_manager, stop.requested)
-        await _open_sockets_and_run_node(options, stop, readiness)
+        _raise_open_files_limit()
+        fit_to_machine(options)
+        with ExitStack() as stack:
+            sockets = await open_sockets(options, stack)
+            await check_replica_port_is_free(options)
+            reopening = NodeReopenController(options.config.data_dir)
+            while not stop.requested.is_set():
+                options = await _open_and_run_node(options, sockets, stop, runner, reopening, readiness=readiness)
         nursery.cancel_scope.cancel()
-
-
-def _raise_open_files_limit() -> None:
-    """Raise the process's limit on open file descriptors. Log a message if the limit is still too low for the maximum
-    number of replica connections.
-    """
-    limit = raise_open_files_limit()
-    replicas = PortConnectionLimits.from_open_files_limit(limit).replicas.total
-    if replicas < REPLICA_CONNECTIONS_MAX:
-        _log.info("the limit of open files is low", limit=limit, replicas_max=replicas)
-
-
-async def _open_sockets_and_run_node(options: NodeOptions, stop: ShutdownRequest, readiness: Readiness) -> None:
-    runner = BlockingCallRunner(32)
-    _raise_open_files_limit()
-    fit_to_machine(options)
-    with ExitStack() as stack:
-        sockets = await open_sockets(options, stack)
-        await check_replica_port_is_free(options)
-        reopening = NodeReopenController(options.config.data_dir)
-        while not stop.requested.is_set():
-            options = await _open_and_run_node(options, sockets, stop, runner, reopening, readiness=readiness)
 
 
 async def _open_and_run_node(
@@ -165,3 +145,20 @@ async def _open_and_run_node(
         # Close in a worker thread, because closing joins threads and syncs to disk.
         await runner(stack.close)
         return node.options_for_reopening()
+
+
+def _first_error_in_group(error: BaseException) -> BaseException:
+    """Return the first error in an exception group, which explains more than the group does."""
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error
+
+
+def _raise_open_files_limit() -> None:
+    """Raise the process's limit on open file descriptors. Log a message if the limit is still too low for the maximum
+    number of replica connections.
+    """
+    limit = raise_open_files_limit()
+    replicas = PortConnectionLimits.from_open_files_limit(limit).replicas.total
+    if replicas < REPLICA_CONNECTIONS_MAX:
+        _log.info("the limit of open files is low", limit=limit, replicas_max=replicas)

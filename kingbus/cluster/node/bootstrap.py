@@ -9,6 +9,7 @@ import json
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from typing import Literal
 
 import trio
 from google.protobuf.message import DecodeError
@@ -20,14 +21,13 @@ from kingbus.base.membership.member import Member, normalize_url, normalize_urls
 from kingbus.base.pb import record_pb2
 from kingbus.base.texts import format_shell_arguments
 from kingbus.cluster.node.discovery import ClusterInfoReply, fetch_cluster_info
-from kingbus.cluster.node.errors import BootstrapError, MemberRemovedError, RestartError, StaleDataDirectoryError
+from kingbus.cluster.node.errors import BootstrapError, MemberRemovedError, RestartError
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.cluster.storage.directory import DataDirectory, NodeIdentity
 from kingbus.cluster.storage.layout import LOST_LOG_MARKER_FILE, MEMBERS_AT_JOIN_FILE, NODE_REMOVED_MARKER_FILE
-from kingbus.raft.types import HardState
 from kingbus.transport.errors import TransportError
-from kingbus.transport.hello import logs_differ
 
+StartPath = Literal["start", "join", "restart"]
 ClusterInfoFetcher = Callable[[str], Awaitable[ClusterInfoReply]]
 """An async function that fetches the cluster's member list and leader from the member at a peer URL. It raises
 TransportError if that member cannot be reached.
@@ -99,7 +99,7 @@ class BootstrapResult:
     must present certificates.
     """
 
-    path: str
+    path: StartPath
     identity: NodeIdentity
     cluster: Cluster
     bootstrap: tuple[Member, ...] = ()
@@ -107,16 +107,13 @@ class BootstrapResult:
     notes: tuple[str, ...] = ()
     key_id: str = ""
     requires_tls: bool = False
+    is_identity_stored: bool = False
 
 
 AdmissionWaiter = Callable[
     [BootstrapConfig, NewClusterDecision | JoinDecision, NodeIdentity | None], Awaitable[BootstrapResult]
 ]
 """Waits until a node without a log may start. The identity is that of an earlier start which wrote no log."""
-
-
-async def _skip_cluster_key_fetch(_prepared: BootstrapResult) -> None:
-    pass
 
 
 def decide_start_mode(
@@ -197,21 +194,18 @@ def _decide_new_cluster_membership(config: BootstrapConfig) -> NewClusterDecisio
     return NewClusterDecision(cluster=cluster, member=member)
 
 
-async def prepare_node_start(
+async def choose_start_path(
     config: BootstrapConfig,
     directory: DataDirectory,
     *,
     members: record_pb2.Members | None,
-    runner: ThreadRunner,
     wait_for_admission: AdmissionWaiter,
     ask: ClusterInfoFetcher = fetch_cluster_info,
-    admit: Callable[[BootstrapResult], Awaitable[None]] = _skip_cluster_key_fetch,
 ) -> BootstrapResult:
-    """Decide whether this node creates a cluster, joins a cluster or restarts, verify that with the other members, and
-    then write the node's identity file.
+    """Decide whether this node creates a cluster, joins a cluster or restarts, and verify that with the other members.
 
-    Call this before opening the Raft log. `members` is the member list stored in the node's database. The callback
-    `admit` fetches the cluster's secret key for a joining node. Raises the same errors as `decide_start_mode`.
+    Nothing is written: call `store_identity` next, and only then open the Raft log. `members` is the member list stored
+    in the node's database. Raises the same errors as `decide_start_mode`.
     """
     if path_exists(directory.path / LOST_LOG_MARKER_FILE):
         raise emptied_directory_error(config.name)
@@ -236,16 +230,25 @@ async def prepare_node_start(
         )
     if torn and identity is not None and isinstance(decision, NewClusterDecision):
         # The unfinished first write shows that this founder was admitted, and has never voted.
-        return prepare_founder(decision, log_id=identity.log_id)
+        return replace(prepare_founder(decision, log_id=identity.log_id), is_identity_stored=True)
     prepared = await wait_for_admission(config, decision, identity)
     admitted = prepared.identity
     directory.require_matching_identity(member_id=admitted.member_id, cluster_id=admitted.cluster_id)
+    return prepared
+
+
+async def store_identity(directory: DataDirectory, prepared: BootstrapResult, runner: ThreadRunner) -> None:
+    """Write the identity file of a node that was just admitted.
+
+    A joining node first saves the cluster's membership to a file, for use until its Raft log contains the membership.
+    """
+    if prepared.is_identity_stored:
+        return
     if prepared.path == "join":
         assert prepared.expected_membership is not None
-        await admit(prepared)
-        await runner(_save_membership_at_join, directory, prepared.expected_membership)
-    await runner(directory.replace_identity, admitted)
-    return prepared
+        members = prepared.expected_membership.to_record().SerializeToString()
+        await runner(directory.write_file, MEMBERS_AT_JOIN_FILE, members)
+    await runner(directory.replace_identity, prepared.identity)
 
 
 def prepare_founder(decision: NewClusterDecision, *, log_id: int) -> BootstrapResult:
@@ -351,14 +354,8 @@ async def _prepare_restart(
         cluster=cluster,
         expected_membership=joined if joined is not None and joined.index > cluster.index else None,
         notes=tuple(notes),
+        is_identity_stored=True,
     )
-
-
-def _save_membership_at_join(directory: DataDirectory, cluster: Cluster) -> None:
-    """Save the cluster's membership to a file when this node joins, for use until the node's Raft log contains the
-    membership. This function blocks.
-    """
-    directory.write_file(MEMBERS_AT_JOIN_FILE, cluster.to_record().SerializeToString())
 
 
 def read_membership_saved_at_join(directory: DataDirectory) -> Cluster | None:
@@ -417,31 +414,6 @@ async def fetch_cluster_info_from_members(urls: Sequence[str], ask: ClusterInfoF
         for url in urls:
             nursery.start_soon(one, url)
     return answers
-
-
-async def require_acked_entries_in_log(
-    prepared: BootstrapResult, hard_state: HardState, last_index: int, *, ask: ClusterInfoFetcher = fetch_cluster_info
-) -> None:
-    """At a restart, raise StaleDataDirectoryError if this node's Raft log lacks entries that the node acknowledged
-    earlier, as after restoring an old copy of the data directory.
-
-    The check asks the other members, because current and former leaders remember acknowledgements until they restart.
-    If no member answers, the check passes.
-    """
-    own = prepared.identity.member_id
-    urls = [url for m in prepared.cluster if m.id != own for url in m.peer_urls]
-    for url, answer in (await fetch_cluster_info_from_members(urls, ask)).items():
-        if answer.cluster.cluster_id != prepared.identity.cluster_id:
-            continue
-        if logs_differ(answer.log_id, prepared.identity.log_id):
-            continue
-        known = answer.acknowledged.get(own, (0, 0))
-        if (hard_state.term, last_index) < known:
-            term, index = known
-            raise StaleDataDirectoryError(
-                f"Raft entries are missing: the log here ends in term {hard_state.term} at index {last_index}, but "
-                f"this member has acknowledged index {index} in term {term} to the member at {url}"
-            )
 
 
 def has_member_removed_marker(directory: DataDirectory) -> bool:

@@ -10,15 +10,19 @@ from contextlib import suppress
 import trio
 
 from kingbus.base.membership.member import Member
-from kingbus.cluster.node.bootstrap import BootstrapResult, ClusterInfoFetcher, require_acked_entries_in_log
-from kingbus.cluster.node.discovery import HEALTH_RPC_METHOD, PEER_QUERY_SECONDS_MAX
+from kingbus.cluster.node.bootstrap import BootstrapResult, ClusterInfoFetcher, fetch_cluster_info_from_members
+from kingbus.cluster.node.discovery import (
+    HEALTH_RPC_METHOD,
+    PEER_QUERY_SECONDS_MAX,
+    fetch_cluster_info,
+)
 from kingbus.cluster.node.errors import StaleDataDirectoryError
 from kingbus.raft.types import HardState
 from kingbus.transport.call import call_url, stranger_hello
 from kingbus.transport.clones import list_witnesses
 from kingbus.transport.connection import Dial
 from kingbus.transport.errors import CloneError, HelloRefusedError, TransportError
-from kingbus.transport.hello import Refusal
+from kingbus.transport.hello import Refusal, logs_differ
 
 
 def draw_process_id(generator: random.Random) -> int:
@@ -82,3 +86,28 @@ async def _is_displaced(prepared: BootstrapResult, witness_id: int, url: str, pr
         else:
             return False
     return True
+
+
+async def require_acked_entries_in_log(
+    prepared: BootstrapResult, hard_state: HardState, last_index: int, *, ask: ClusterInfoFetcher = fetch_cluster_info
+) -> None:
+    """At a restart, raise StaleDataDirectoryError if this node's Raft log lacks entries that the node acknowledged
+    earlier, as after restoring an old copy of the data directory.
+
+    The check asks the other members, because current and former leaders remember acknowledgements until they restart.
+    If no member answers, the check passes.
+    """
+    own = prepared.identity.member_id
+    urls = [url for m in prepared.cluster if m.id != own for url in m.peer_urls]
+    for url, answer in (await fetch_cluster_info_from_members(urls, ask)).items():
+        if answer.cluster.cluster_id != prepared.identity.cluster_id:
+            continue
+        if logs_differ(answer.log_id, prepared.identity.log_id):
+            continue
+        known = answer.acknowledged.get(own, (0, 0))
+        if (hard_state.term, last_index) < known:
+            term, index = known
+            raise StaleDataDirectoryError(
+                f"Raft entries are missing: the log here ends in term {hard_state.term} at index {last_index}, but "
+                f"this member has acknowledged index {index} in term {term} to the member at {url}"
+            )

@@ -19,7 +19,8 @@ from kingbus.cluster.node.admission import Admission, Wait, WaitKind
 from kingbus.cluster.node.bootstrap import (
     BootstrapConfig,
     BootstrapResult,
-    prepare_node_start,
+    choose_start_path,
+    store_identity,
     write_member_removed_marker,
 )
 from kingbus.cluster.node.core import to_raft_conf_state
@@ -326,14 +327,10 @@ class Member:
                 seed_empty_database_from_snapshot(directory, database, log)
         config = BootstrapConfig(name=self.name, peer_url=self.url, initial_cluster=self.initial, is_new=self.is_new)
         ask = partial(fetch_cluster_info, dial=dial)
-        prepared = await prepare_node_start(
-            config,
-            directory,
-            members=database.members(),
-            runner=runner,
-            ask=ask,
-            wait_for_admission=self._wait_for_admission,
+        prepared = await choose_start_path(
+            config, directory, members=database.members(), ask=ask, wait_for_admission=self._wait_for_admission
         )
+        await store_identity(directory, prepared, runner)
         identity = prepared.identity
         if prepared.path == "start":
             await runner(disk.discard_torn)

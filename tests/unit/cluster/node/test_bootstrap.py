@@ -14,16 +14,17 @@ from kingbus.cluster.node.bootstrap import (
     JoinDecision,
     NewClusterDecision,
     RestartDecision,
+    choose_start_path,
     decide_start_mode,
     emptied_directory_error,
     fetch_cluster_info_from_members,
     has_member_removed_marker,
-    prepare_node_start,
-    require_acked_entries_in_log,
+    store_identity,
     write_member_removed_marker,
 )
 from kingbus.cluster.node.discovery import ClusterInfoReply, fetch_cluster_info, register_discovery_rpc_handlers
 from kingbus.cluster.node.errors import BootstrapError, MemberRemovedError, RestartError, StaleDataDirectoryError
+from kingbus.cluster.node.restart_check import require_acked_entries_in_log
 from kingbus.cluster.storage.directory import DataDirectory, NodeIdentity
 from kingbus.cluster.storage.errors import WrongNodeIdentityError
 from kingbus.cluster.storage.log import RaftLogStore, RaftLogWriteRequest
@@ -91,9 +92,9 @@ async def prepared(directory, config=CONFIG, *, ask=None, members=None):
                 return outcome
         raise WaitsError(f"{outcome.text}. {outcome.action}")
 
-    return await prepare_node_start(
-        config, directory, members=members, runner=run_in_thread, wait_for_admission=wait, ask=ask
-    )
+    found = await choose_start_path(config, directory, members=members, wait_for_admission=wait, ask=ask)
+    await store_identity(directory, found, run_in_thread)
+    return found
 
 
 def test_startup_mode_is_chosen_from_the_data_directory_and_initial_cluster_state():

@@ -7,7 +7,7 @@ import pytest
 from kingbus.base.membership.cluster import ChangeKind, MemberChange
 from kingbus.base.membership.member import Member
 from kingbus.base.pb import peer_pb2
-from kingbus.cluster.node.bootstrap import BootstrapConfig, prepare_node_start
+from kingbus.cluster.node.bootstrap import BootstrapConfig, choose_start_path
 from kingbus.cluster.node.changes import apply_conf_change_entry, to_conf_change
 from kingbus.cluster.node.errors import RestartError
 from kingbus.cluster.node.force_new_cluster import plan_single_voter_entries
@@ -54,9 +54,7 @@ async def restart(machine):
         members = database.members()
         database.close()
         config = BootstrapConfig(name="a", peer_url="http://h:1", initial_cluster=LISTED)
-        prepared = await prepare_node_start(
-            config, directory, members=members, runner=runner, ask=ask, wait_for_admission=ask
-        )
+        prepared = await choose_start_path(config, directory, members=members, ask=ask, wait_for_admission=ask)
     assert disk.locked == set()
     return prepared
 
