@@ -8,8 +8,7 @@ import trio
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.common.audit import AuditData
 from kingbus.admin.health.verdict import ClusterHealthVerdict
-from kingbus.admin.http.page import events, live
-from kingbus.admin.http.page import events as sentences
+from kingbus.admin.http.page import events, live, sentences
 from kingbus.admin.http.page.headline import build_headline
 from kingbus.admin.http.page.live import StatusPageDataCache
 from kingbus.admin.journal.reader import JournalData
