@@ -71,6 +71,14 @@ class AdminApiError(KingbusError):
         self.status = status
         self.code = code
 
+    def prepare_retry(self, switch_member: Callable[[], bool]) -> bool:
+        """Return whether the failed request should be retried, and switch to another cluster node if possible.
+
+        A retry makes sense if the cluster has no leader (HTTP 503), or if the current node is unreachable and another
+        node answers.
+        """
+        return self.status in {0, 503} and (switch_member() or self.status == 503)
+
 
 class CertificateError(AdminApiError):
     """This client refuses the node's certificate, or the node the client's. A wrong clock at either side is enough."""

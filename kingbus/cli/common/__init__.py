@@ -11,6 +11,7 @@
 | `descriptions` | readable status fields of a source and a listener |
 | `connection`, `member_client` | admin API clients, which can fall back to another member |
 | `any_member` | a connection for long-running commands that switches members even with --admin |
+| `place_search` | the repetition of a request while a relay without GTIDs looks for its place |
 | `logins`, `trust` | the stored logins, and how a node's certificate is verified |
 | `machine_login` | root's login on a node's machine |
 | `password_prompt` | the question for the password of --as |

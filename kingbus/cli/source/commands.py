@@ -219,7 +219,7 @@ def accept_gap(
 
 
 def _accept_gap_before_place(place: str, channel: str, admin: str, token_file: Path | None) -> None:
-    from kingbus.admin.api.place_search import repeat_while_searching
+    from kingbus.cli.common.place_search import repeat_while_searching
 
     with ExitStack() as stack:
         done = repeat_while_searching(

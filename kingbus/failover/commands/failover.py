@@ -402,7 +402,7 @@ def _switch_relay(
 
     `given` has the options that a node does not know, and so cannot repeat in its advice.
     """
-    from kingbus.admin.api.place_search import repeat_while_searching
+    from kingbus.cli.common.place_search import ServerBehindError, repeat_while_searching
     from kingbus.failover.shared.loop import SourceSwitchTimeoutError
 
     def report(line: str) -> None:
@@ -429,7 +429,7 @@ def _switch_relay(
         advised = r"source failover --to \S+(?=(?: --as USER)? --(?:accept-|leave-out|at ))"
         if given:
             error.hint = re.sub(advised, lambda found: f"{found[0]} {quote_shell_words(given)}", error.hint)
-        if not isinstance(error, SourceSwitchTimeoutError):
+        if not isinstance(error, SourceSwitchTimeoutError | ServerBehindError):
             raise
         report(error.explain())
         raise typer.Exit(ExitCode.NOT_IN_TIME) from error

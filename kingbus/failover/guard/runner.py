@@ -44,7 +44,7 @@ from kingbus.failover.promotion.call_off import call_off
 from kingbus.failover.promotion.runner import GuardFindings, Promotion, PromotionOptions
 from kingbus.failover.rejoin.runner import RejoinOptions
 from kingbus.failover.review.runner import SourceReview
-from kingbus.failover.shared.member import ClusterConnection, prepare_retry_of_failed_request
+from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.observations import ConcurrentPromotionError
 from kingbus.failover.shared.setup_site import GUARD_USER
 from kingbus.mysql.servers.facts import DatabaseServerFacts
@@ -282,7 +282,7 @@ class Guard:
             self._report_if_changed("relay", f"the relay: {error.explain()}")
             self._handle_relay_outage()
             self._member.note_error(error)
-            if error.status in _REJECTED_HTTP_STATUSES or not prepare_retry_of_failed_request(self._member, error):
+            if error.status in _REJECTED_HTTP_STATUSES or not error.prepare_retry(self._member.switch_member):
                 time.sleep(POLL_INTERVAL_SECONDS)
             if self._member.is_bound:
                 self._idle_until = 0.0

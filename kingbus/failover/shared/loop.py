@@ -8,7 +8,7 @@ from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.base.errors import KingbusError
-from kingbus.failover.shared.member import ClusterConnection, prepare_retry_of_failed_request
+from kingbus.failover.shared.member import ClusterConnection
 
 POLL_INTERVAL_SECONDS_MIN: Final = 0.02
 POLL_INTERVAL_SECONDS_MAX: Final = 0.5
@@ -78,7 +78,7 @@ class PollingLoop:
             try:
                 why = turn()
             except AdminApiError as error:
-                if not prepare_retry_of_failed_request(self._member, error):
+                if not error.prepare_retry(self._member.switch_member):
                     raise
                 why = error.explain()
             if why is None:

@@ -2,11 +2,10 @@
 a node of the kingbus cluster.
 """
 
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminApiError, AdminClient
+    from kingbus.admin.api.client import AdminClient
 
 HTTP_STATUS_NO_REPLY = 0
 
@@ -22,14 +21,3 @@ class ClusterConnection(Protocol):
 
     def switch_member(self) -> bool:
         """Send future admin API requests to another cluster node that answers. Return False if no node answers."""
-
-
-def prepare_retry_of_failed_request(member: ClusterConnection, error: AdminApiError) -> bool:
-    """Return whether a failed admin API request should be retried, and switch to another cluster node if possible.
-
-    A retry makes sense if the cluster has no leader (HTTP 503), or if the current node is unreachable and another node
-    answers.
-    """
-    if error.status not in {HTTP_STATUS_NO_REPLY, HTTPStatus.SERVICE_UNAVAILABLE}:
-        return False
-    return member.switch_member() or error.status == HTTPStatus.SERVICE_UNAVAILABLE

@@ -10,7 +10,7 @@ from typing import Any, Final, cast
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.base import api_types
-from kingbus.failover.shared.member import ClusterConnection, prepare_retry_of_failed_request
+from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.observations import (
     ConcurrentPromotionError,
     EventSchedulerState,
@@ -67,7 +67,7 @@ class PromotionRecordStore:
         try:
             return self.record_promotion_state(record, PROMOTION_CALLING_OFF)
         except AdminApiError as error:
-            if not prepare_retry_of_failed_request(self._member, error):
+            if not error.prepare_retry(self._member.switch_member):
                 raise
         return self.record_promotion_state(record, PROMOTION_CALLING_OFF)
 

@@ -22,7 +22,6 @@ from kingbus.base.errors import NOTHING_CHANGED, KingbusError
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.security.secrets import Secret
 from kingbus.failover.adoption.checks import TemporaryObstacleError
-from kingbus.failover.shared.member import prepare_retry_of_failed_request
 from kingbus.setup.folder.site import Node, SetupError, Site
 
 ANSWER_SECONDS_MAX: Final = 3.0
@@ -61,7 +60,7 @@ def changing_nothing() -> Iterator[None]:
 
 def may_pass(nodes: SiteNodes, error: KingbusError) -> bool:
     if isinstance(error, AdminApiError):
-        return prepare_retry_of_failed_request(nodes, error)
+        return error.prepare_retry(nodes.switch_member)
     return isinstance(error, NotYetError | TemporaryObstacleError)
 
 

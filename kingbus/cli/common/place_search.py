@@ -6,12 +6,16 @@ from typing import Final
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.admin.api.codes import SEARCHING, SOURCE_BEHIND
-from kingbus.failover.shared.loop import SourceSwitchTimeoutError
-from kingbus.failover.shared.member import ClusterConnection, prepare_retry_of_failed_request
+from kingbus.base.errors import KingbusError
+from kingbus.cli.common.any_member import ClusterConnection
 
 LEADERLESS_SECONDS_MAX: Final = 60.0
 """How long a search waits for the next leader, which begins it again."""
 _PAUSE_SECONDS: Final = 0.5
+
+
+class ServerBehindError(KingbusError):
+    """The new source has not caught up in time. The relay keeps replicating from its current source."""
 
 
 def repeat_while_searching[T](
@@ -23,7 +27,7 @@ def repeat_while_searching[T](
 ) -> T:
     """Return the reply to `ask`, whose second argument says whether it is a repetition.
 
-    A server that is behind gets `catch_up_seconds`. Raises SourceSwitchTimeoutError after those, or AdminApiError.
+    A server that is behind gets `catch_up_seconds`. Raises ServerBehindError after those, or AdminApiError.
     """
     began, heard_at, said = time.monotonic(), None, ""
     while True:
@@ -32,13 +36,13 @@ def repeat_while_searching[T](
         except AdminApiError as error:
             now = time.monotonic()
             if error.code == SOURCE_BEHIND and 0 < catch_up_seconds <= now - began:
-                raise SourceSwitchTimeoutError(f"nothing has changed: {error}", hint=error.hint) from error
+                raise ServerBehindError(f"nothing has changed: {error}", hint=error.hint) from error
             if error.code == SEARCHING or (error.code == SOURCE_BEHIND and catch_up_seconds):
                 heard_at = now
             elif not (
                 heard_at is not None
                 and now - heard_at < LEADERLESS_SECONDS_MAX
-                and prepare_retry_of_failed_request(member, error)
+                and error.prepare_retry(member.switch_member)
             ):
                 raise
             if said != str(error):
