@@ -10,7 +10,7 @@ from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.base.texts import quote_shell_word
 from kingbus.relay.source.choice.records import ConcurrentSourceChoiceUpdateError, SourceChoiceStore
-from kingbus.relay.state.filtered_replicas import (
+from kingbus.relay.state.suspects import (
     TABLE_FILTERED_REPLICAS_MAX,
     get_table_filter_user,
     record_table_filtered_replica,

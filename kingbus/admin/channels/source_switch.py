@@ -54,7 +54,7 @@ from kingbus.relay.source.choice.inquiry import ServerExamination, SourceLoginPa
 from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.source.choice.records import ConcurrentSourceChoiceUpdateError, derive_source_choice
 from kingbus.relay.source.choice.rules.case import CandidateSourceServer
-from kingbus.relay.source.choice.rules.loss import abandons_commits
+from kingbus.relay.source.choice.rules.lag import abandons_commits
 from kingbus.relay.source.choice.rules.remedies import list_consents
 from kingbus.relay.source.choice.unshared import find_gtids_to_waive
 from kingbus.relay.source.monitor.group_role import configured_group_role, list_members_with_role

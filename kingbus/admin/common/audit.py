@@ -31,9 +31,8 @@ from kingbus.base.texts import escape_and_truncate
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
-from kingbus.relay.state.approvals import list_approved_database_addresses
-from kingbus.relay.state.audit import BYTES_MAX, LINES_MAX
-from kingbus.relay.state.instances import list_instances
+from kingbus.relay.state.instances import list_approved_database_addresses, list_instances
+from kingbus.relay.state.last_lines import BYTES_MAX, LINES_MAX
 from kingbus.relay.state.old_records import read_stored
 from kingbus.relay.state.promotion import get_unfinished_promotion
 from kingbus.relay.state.relay_state import RelayState

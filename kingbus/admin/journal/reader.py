@@ -9,7 +9,7 @@ from kingbus.admin.common.operation import QueryParameter, Route
 from kingbus.base.pb.command_pb2 import JournalLine
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
-from kingbus.relay.state.journal import JOURNAL_LINES_MAX
+from kingbus.relay.state.last_lines import JOURNAL_LINES_MAX
 
 
 class JournalData(Data):

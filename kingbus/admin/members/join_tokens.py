@@ -57,8 +57,8 @@ from kingbus.cluster.node.clocks import read_voters_time
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.state.configuration import describe_exceeded_token_limit
 from kingbus.relay.state.contents import copy_protobuf_message
-from kingbus.relay.state.join_tokens import describe_exceeded_token_limit
 
 JOIN_RPC_METHOD: Final = "join"
 JOIN_PATH: Final = "/join"

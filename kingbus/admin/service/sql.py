@@ -59,8 +59,8 @@ from kingbus.relay.replicas.server.served_properties import ReceiverStatus
 from kingbus.relay.sql.admin_statements import AccountSpecification, UserStatement, UserStatementKind
 from kingbus.relay.sql.administration import ExecutingUser, SourceSettingsChange, SqlWarningNote
 from kingbus.relay.state.accounts import ANY_HOST, account_key, get_user_account_key
-from kingbus.relay.state.filtered_replicas import get_table_filter_user
 from kingbus.relay.state.relay_state import RelayState
+from kingbus.relay.state.suspects import get_table_filter_user
 
 _SQL_STATEMENT_BY_USER_ACTION: Final[Mapping[UserStatementKind, str]] = {
     "create": "CREATE USER",

@@ -45,9 +45,9 @@ from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.mysql.servers.semi_sync import would_block_commits_for_seconds
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.replicas.attempts import ReplicaAttachAttempt, merge_latest_attempts
-from kingbus.relay.state.filtered_replicas import get_table_filter_user
 from kingbus.relay.state.instances import list_instances
 from kingbus.relay.state.relay_state import RelayState
+from kingbus.relay.state.suspects import get_table_filter_user
 from kingbus.transport.transport import Transport
 
 if TYPE_CHECKING:

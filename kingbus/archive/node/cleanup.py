@@ -39,7 +39,7 @@ from kingbus.base.log import get_logger
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.mysql.servers.copies import Losses
-from kingbus.relay.state.recoveries import iter_files_needed_by_recoveries
+from kingbus.relay.state.retention import iter_files_needed_by_recoveries
 
 CLEANUP_POLL_SECONDS: Final = 5.0
 OBJECT_DELETION_DELAY_SECONDS: Final = 2 * CATALOGUE_REFRESH_SECONDS + 5

@@ -10,9 +10,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from kingbus.mysql.servers.blocked_applier import add_applier_wait
 from kingbus.mysql.servers.errors import ServerRefusedError
 from kingbus.mysql.servers.facts import DatabaseServerFacts
+from kingbus.mysql.servers.locks import add_applier_wait
 from kingbus.mysql.servers.read_facts import (
     SERVER_STATE_VARIABLES,
     ServerVariables,

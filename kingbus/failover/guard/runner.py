@@ -50,7 +50,6 @@ from kingbus.failover.shared.setup_site import GUARD_USER
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.login_policy import UnapprovedServerAddressError
 from kingbus.relay.source.choice.ranking import PromotionAssessment, rank_for_failover
-from kingbus.relay.state.approvals import format_approve_address_command
 from kingbus.relay.state.failover_obstacles import (
     FailoverObstacle,
     FailoverObstacleKind,
@@ -59,7 +58,13 @@ from kingbus.relay.state.failover_obstacles import (
     unsafe_commits_obstacle,
 )
 from kingbus.relay.state.guard_failures import Task
-from kingbus.relay.state.instances import ROLE_FORMER_SOURCE, ROLE_REPLICA, ROLE_SOURCE, DatabaseInstance
+from kingbus.relay.state.instances import (
+    ROLE_FORMER_SOURCE,
+    ROLE_REPLICA,
+    ROLE_SOURCE,
+    DatabaseInstance,
+    format_approve_address_command,
+)
 from kingbus.relay.state.promotion import OPEN, PROMOTION_BEGUN, PROMOTION_CALLING_OFF
 
 LEADER_REPORT_INTERVAL_SECONDS: Final = 0.2

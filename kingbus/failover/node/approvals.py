@@ -1,5 +1,5 @@
 """Updates the list of server addresses at which guards may log in, when an admin request names database servers. See
-`relay/state/approvals.py`.
+`relay/state/instances.py`.
 
 Only the node that received the request knows the sender's role, so this code runs on that node, before and after the
 request.

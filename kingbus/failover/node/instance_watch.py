@@ -53,7 +53,6 @@ from kingbus.relay.source.choice.inputs import SourceDecisionContext
 from kingbus.relay.source.choice.inquiry import RelayIdentityProvider, SourceLoginParameters
 from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.source.receiver import BinlogReceiver
-from kingbus.relay.state.approvals import format_approve_address_command, list_approved_database_addresses
 from kingbus.relay.state.guard_failures import Task, drop_failures, find_failure, record_failure
 from kingbus.relay.state.hosting import judge_source_hosting
 from kingbus.relay.state.instances import (
@@ -62,7 +61,9 @@ from kingbus.relay.state.instances import (
     ROLE_SEEDING,
     ROLE_SOURCE,
     DatabaseInstance,
+    format_approve_address_command,
     is_maintenance_in_effect,
+    list_approved_database_addresses,
 )
 from kingbus.relay.state.promotion import get_unfinished_promotion
 from kingbus.relay.state.suspects import find_server_record

@@ -44,7 +44,6 @@ from kingbus.relay.source.choice.candidates import add_channel_option_to_hint, a
 from kingbus.relay.source.choice.ranking import PromotionAssessment, rank_for_failover
 from kingbus.relay.source.choice.records import ConcurrentSourceChoiceUpdateError, SourceChoiceStore
 from kingbus.relay.state import instances, suspects
-from kingbus.relay.state.approvals import format_approve_address_command, update_approved_addresses
 from kingbus.relay.state.contents import copy_protobuf_message
 from kingbus.relay.state.hosting import judge_source_hosting
 from kingbus.relay.state.instances import (
@@ -53,7 +52,9 @@ from kingbus.relay.state.instances import (
     ROLE_SOURCE,
     DatabaseInstance,
     InvalidInstanceChangeError,
+    format_approve_address_command,
     list_instances,
+    update_approved_addresses,
 )
 from kingbus.relay.state.promotion import get_unfinished_promotion
 from kingbus.relay.state.suspects import SUSPECT_REASON_CHARS_MAX, describe_data_loss_risk, find_server_record

@@ -14,9 +14,9 @@ from kingbus.base.problems import (
     with_promotion_by_hand,
 )
 from kingbus.mysql.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
-from kingbus.relay.state.approvals import format_approve_address_command
 from kingbus.relay.state.failover_obstacles import END_MAINTENANCE_COMMAND, FailoverObstacle
 from kingbus.relay.state.failover_obstacles import FailoverObstacleKind as Kind
+from kingbus.relay.state.instances import format_approve_address_command
 
 _AWAIT_REPORT_ACTION: Final = "wait a few seconds; if this stays, read the guard's output"
 _START_GUARD_ACTION: Final = (

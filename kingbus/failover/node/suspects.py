@@ -35,13 +35,13 @@ from kingbus.relay.source.choice.inquiry import SourceLoginParameters
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.state import suspects
 from kingbus.relay.state.ahead_readers import find_ahead_reader, is_still_ahead
-from kingbus.relay.state.filtered_replicas import get_table_filter_user
 from kingbus.relay.state.instances import ROLE_SEEDING
 from kingbus.relay.state.suspects import (
     SUSPECT_REASON_CHARS_MAX,
     TableComparisonResult,
     describe_data_loss_risk,
     find_server_record,
+    get_table_filter_user,
 )
 
 SERVER_OBSERVE_SECONDS_MAX: Final = 3.0

@@ -37,8 +37,7 @@ from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS, find_un
 from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.recover.undo import rights as undo_rights
 from kingbus.relay.source.advice import VERDICT_ERROR, VERDICT_WARNING
-from kingbus.relay.state.approvals import format_approve_address_command
-from kingbus.relay.state.instances import DatabaseInstance
+from kingbus.relay.state.instances import DatabaseInstance, format_approve_address_command
 
 MISSING_PRIVILEGE_OBSTACLE_CODES: Final = frozenset(
     {PromotionObstacleKind.PRIVILEGES.value, PromotionObstacleKind.PLUGIN.value}

@@ -29,8 +29,7 @@ from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS, find_unacknowledged_commits_problem
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
-from kingbus.relay.state.approvals import format_approve_address_command
-from kingbus.relay.state.instances import ROLE_SEEDING, ROLE_SOURCE
+from kingbus.relay.state.instances import ROLE_SEEDING, ROLE_SOURCE, format_approve_address_command
 
 SEMI_SYNC_WAIT_SECONDS: Final = 30.0
 RELAY_LAG_SECONDS_MAX: Final = 1

@@ -35,11 +35,10 @@ from kingbus.mysql.servers.errors import (
 )
 from kingbus.mysql.servers.hung_polls import waiting_for_hung_poll
 from kingbus.mysql.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
-from kingbus.mysql.servers.own_server import LoginOrigin
 from kingbus.mysql.servers.privileges import ALL_PRIVILEGES_GRANTS, Grants, PrivilegeRequirements
 from kingbus.mysql.servers.reader import ServerQueries
 from kingbus.mysql.servers.replica_status import ReplicaStatus, ReplicationThreadError
-from kingbus.mysql.servers.session_settings import apply_standard_session_settings
+from kingbus.mysql.servers.session_settings import LoginOrigin, apply_standard_session_settings
 from kingbus.mysql.servers.wire.commands import build_dump_by_gtid_set_command, by_position
 from kingbus.mysql.servers.wire.driver import (
     DriverConnection,

@@ -42,11 +42,10 @@ from kingbus.mysql.servers.errors import (
 )
 from kingbus.mysql.servers.hourly_limits import QUERIES_LIMIT, PollBudget, read_hourly_limits
 from kingbus.mysql.servers.login_tokens import RdsTokens, explain_refused_token, require_tls_for_token
-from kingbus.mysql.servers.own_server import LoginOrigin
 from kingbus.mysql.servers.questions import STANDBY_WAIT_TIMEOUT_SECONDS, SourceQueries
 from kingbus.mysql.servers.reader import ServerQueries
 from kingbus.mysql.servers.server_info import DEFAULT_SOURCE_TIMEOUT_SECONDS, StandbyConnectionAccount
-from kingbus.mysql.servers.session_settings import apply_standard_session_settings
+from kingbus.mysql.servers.session_settings import LoginOrigin, apply_standard_session_settings
 from kingbus.mysql.servers.survey import read_binlog_filters, read_source_configuration_report
 from kingbus.mysql.servers.wire.commands import build_register_replica_body
 from kingbus.mysql.servers.wire.compressed_socket import CompressedSocket

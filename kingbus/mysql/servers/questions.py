@@ -35,7 +35,7 @@ from kingbus.mysql.binlog.mariadb_gtid import MARIADB, MariadbGtidPosition, make
 from kingbus.mysql.binlog.mariadb_order import format_out_of_order_domains, parse_gtid_binlog_state
 from kingbus.mysql.protocol.providers import identify_provider
 from kingbus.mysql.protocol.versions import parse_server_version, server_flavor_of
-from kingbus.mysql.servers import expiry
+from kingbus.mysql.servers import server_info
 from kingbus.mysql.servers.copies import parse_copies
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.disk_counters import read_disk_counters
@@ -111,7 +111,7 @@ _SETTING_VARIABLES: Final = (
     "require_secure_transport",
     "innodb_native_foreign_keys",
     *LOG_REPLICA_UPDATES_NAMES,
-    *expiry.BINLOG_RETENTION_VARIABLES,
+    *server_info.BINLOG_RETENTION_VARIABLES,
     *_SEMI_SYNC_ENABLED_VARIABLES,
 )
 _GROUP_NAME_VARIABLE: Final = "group_replication_group_name"
@@ -573,10 +573,10 @@ class SourceQueries(ServerQueries):
         logs = {name: values.pop(name) for name in LOG_REPLICA_UPDATES_NAMES if name in values}
         is_off = "OFF" in logs.values()
         values.pop("gtid_mode", None)
-        of_expiry = {name: values.pop(name) for name in expiry.BINLOG_RETENTION_VARIABLES if name in values}
+        of_expiry = {name: values.pop(name) for name in server_info.BINLOG_RETENTION_VARIABLES if name in values}
         provider = identify_provider(address=self._address, version=self.version, variables=of_expiry)
         self.is_managed = provider is not None
-        if expiry.is_rds(of_expiry) and not self._is_spare:
+        if server_info.is_rds(of_expiry) and not self._is_spare:
             self._hours = self.query_rds_retention_hours()
         semi_sync = [values.pop(name) for name in _SEMI_SYNC_ENABLED_VARIABLES if name in values]
         self._has_semi_sync_plugin = bool(semi_sync)
@@ -590,7 +590,7 @@ class SourceQueries(ServerQueries):
             provider=provider,
             logs_replica_updates=not is_off,
             group=self._group,
-            binlog_retention_seconds=expiry.binlog_retention_seconds(
+            binlog_retention_seconds=server_info.binlog_retention_seconds(
                 self.version, of_expiry, self._hours, address=self._address
             ),
             has_semi_sync=bool(semi_sync),
@@ -600,7 +600,7 @@ class SourceQueries(ServerQueries):
     def query_rds_retention_hours(self) -> str | None:
         """Read the binlog retention of Amazon RDS in hours, or return None if the user may not see it."""
         try:
-            return expiry.parse_rds_retention_hours(self.rows(expiry.RDS_RETENTION_QUERY))
+            return server_info.parse_rds_retention_hours(self.rows(server_info.RDS_RETENTION_QUERY))
         except SourceRefusedError, SourceBusyError:
             return None
 

@@ -12,11 +12,11 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.mysql.protocol.providers import PROVIDER_VARIABLES, identify_provider
 from kingbus.mysql.servers import locks, sighting
-from kingbus.mysql.servers.blocked_applier import add_applier_wait
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.errors import ServerRefusedError
 from kingbus.mysql.servers.facts import READ_ONLY_VARIABLES, DatabaseServerFacts
 from kingbus.mysql.servers.identity import derive_server_identity
+from kingbus.mysql.servers.locks import add_applier_wait
 from kingbus.mysql.servers.privileges import BINLOG_STATUS_PRIVILEGES, GROUP_MEMBERS_PRIVILEGES, SEE_REPLICATION, Grants
 from kingbus.mysql.servers.reader import LOG_REPLICA_UPDATES_NAMES, parse_uptime
 from kingbus.mysql.servers.semi_sync import (

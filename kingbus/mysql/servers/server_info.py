@@ -1,14 +1,18 @@
-"""Dataclasses for the identity, settings and GTID sets that the relay reads from a source database server."""
+"""Dataclasses for the identity, settings and GTID sets that the relay reads from a source database server.
+
+It also computes how long that server keeps its binlog files, from MySQL's expiry variables or from the rules of its
+provider. This module does no I/O.
+"""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Literal, TypeAlias
+from typing import Any, Final, Literal, TypeAlias
 
 from kingbus.base.pb.command_pb2 import ReceiverSession
 from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition
-from kingbus.mysql.protocol.providers import Provider
+from kingbus.mysql.protocol.providers import PROVIDER_VARIABLES, Provider, identify_provider
 from kingbus.mysql.protocol.versions import parse_server_version, server_flavor_of
 from kingbus.mysql.servers.copies import Copy
 from kingbus.mysql.servers.disk_counters import DiskCounters
@@ -70,6 +74,20 @@ ReplicationState: TypeAlias = Literal["running", "stopped", "configured", "none"
 `stopped` means that replication is set up but not running. `configured` means that the server has named channels, which
 may be running. `unseen` means that there is no sign of replication, but the user may not see the replica status.
 """
+
+BINLOG_RETENTION_VARIABLES: Final = (*BINLOG_EXPIRY_VARIABLES, *PROVIDER_VARIABLES)
+"""The server variables needed to compute the binlog retention: MySQL's expiry settings, and variables that identify
+a provider.
+"""
+RDS_RETENTION_QUERY: Final = "CALL mysql.rds_show_configuration"
+BINLOG_RETENTION_DELETE_AT_ONCE: Final = -1
+"""The binlog retention value that means that the server deletes each binlog file as soon as it is closed. The value 0
+cannot be used for this, because it means that files never expire.
+"""
+
+_AURORA_DEFAULT_RETENTION_SECONDS: Final = 86400
+"""Without a configured retention, Aurora still keeps binlog files for about a day."""
+_RDS_RETENTION_SETTING_NAME: Final = "binlog retention hours"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -290,3 +308,36 @@ def is_current_source(info: SourceInfo, known: ReceiverSession | None) -> bool:
 def choose_mode(gtid_mode: str) -> str:
     """Return the mode in which a server with this `gtid_mode` is relayed. MariaDB counts as `ON`."""
     return GTID_MODE if gtid_mode.upper() == "ON" else FILE_POSITION_MODE
+
+
+def is_rds(variables: Mapping[str, str]) -> bool:
+    """Return whether the server runs on Amazon RDS or Aurora."""
+    return identify_provider(variables=variables) in {Provider.RDS, Provider.AURORA}
+
+
+def parse_rds_retention_hours(rows: Iterable[Sequence[Any]]) -> str | None:
+    """Extract Amazon RDS's `binlog retention hours` as text from the result of `RDS_RETENTION_QUERY`, or return None if
+    the setting is absent.
+    """
+    return next((str(row[1]) for row in rows if len(row) > 1 and row[0] == _RDS_RETENTION_SETTING_NAME), None)
+
+
+def binlog_retention_seconds(
+    version: str, variables: Mapping[str, str], hours: str | None, *, address: str = ""
+) -> int:
+    """Return for how many seconds the server keeps closed binlog files.
+
+    The result is `BINLOG_RETENTION_DELETE_AT_ONCE` if the server keeps nothing, and 0 if it keeps files until somebody
+    purges them or if that is unknown. `hours` is the result of `parse_rds_retention_hours`. Amazon and Alibaba ignore
+    MySQL's expiry variables, and on Azure their value 0 means that nothing is kept.
+    """
+    provider = identify_provider(address=address, version=version, variables=variables)
+    if hours is not None:
+        if hours.isdecimal() and int(hours):
+            return int(hours) * 3600
+        return _AURORA_DEFAULT_RETENTION_SECONDS if provider is Provider.AURORA else BINLOG_RETENTION_DELETE_AT_ONCE
+    if provider in {Provider.RDS, Provider.AURORA, Provider.ALIBABA}:
+        return 0
+    return compute_binlog_expiry_seconds(variables) or (
+        BINLOG_RETENTION_DELETE_AT_ONCE if provider is Provider.AZURE else 0
+    )

@@ -1,4 +1,5 @@
-"""Sets the session variables that kingbus's own queries rely on, after each login at a MySQL or MariaDB server.
+"""Prepares kingbus's own sessions at a MySQL or MariaDB server: chooses the address from which to log in, and then sets
+the session variables that its queries rely on.
 
 A new session inherits the global variables, and runs `init_connect` unless the user is an administrator. Both are tuned
 for applications, and could change or truncate query results. No statement here needs a privilege, reads a table or
@@ -6,10 +7,16 @@ waits for a lock.
 
 Sessions that forward a client's statements are left unchanged. The character set is not set here, because PyMySQL sends
 SET NAMES after `init_connect`. `sql_log_bin` and `binlog_format` need a privilege, so the commands that write set them.
+
+The address matters at a server on this machine, whose name is a loopback address here. The server takes such a client
+for `localhost`, but the site's accounts may admit only its network. So a denied login is repeated once from the
+machine's network address, and what has worked comes first from then on.
 """
 
 from typing import Final
 
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.net import resolver
 from kingbus.mysql.protocol.constants import ServerStatus
 from kingbus.mysql.servers.wire.driver import Parts
 
@@ -18,6 +25,33 @@ _ROLLBACK_OPEN_TRANSACTION_SQL: Final = "ROLLBACK AND NO CHAIN NO RELEASE"
 
 A commit could write to a replica, or wait for a semi-sync acknowledgement from the relay that is just logging in.
 """
+
+_DENIED: Final = frozenset((1045, 1130, 1698))
+_admitted: Final[dict[tuple[Address, str], bool]] = {}
+"""Whether a user's last login at a server came from the network address."""
+
+
+class LoginOrigin:
+    """The local address of one login. None leaves it to the system."""
+
+    def __init__(self, server: Address, user: str) -> None:
+        self._server, self._key = server, (server, user)
+        self._has_switched = False
+        self.address = self._find_network_address() if _admitted.get(self._key) else None
+
+    def switch_after(self, error_code: object) -> bool:
+        """Take the other address if that may help, and return whether to try again."""
+        if self._has_switched or error_code not in _DENIED or not (network := self._find_network_address()):
+            return False
+        self._has_switched, self.address = True, None if self.address else network
+        return True
+
+    def note_success(self) -> None:
+        if self._has_switched:
+            _admitted[self._key] = self.address is not None
+
+    def _find_network_address(self) -> str | None:
+        return resolver.own_network_address(self._server.host, self._server.port) or None
 
 
 def _minimum_timeout_assignment(name: str, seconds: int) -> str:

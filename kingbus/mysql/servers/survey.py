@@ -7,13 +7,13 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kingbus.mysql.protocol.providers import Provider, identify_provider
-from kingbus.mysql.servers import expiry
+from kingbus.mysql.servers import server_info
 from kingbus.mysql.servers.questions import SourceQueries
 from kingbus.mysql.servers.semi_sync import SemiSyncState
 from kingbus.mysql.servers.server_info import BINLOG_FILTER_NAMES, SourceInfo
 
 _SOURCE_CHECK_VARIABLES: Final = (
-    *expiry.BINLOG_RETENTION_VARIABLES,
+    *server_info.BINLOG_RETENTION_VARIABLES,
     "binlog_checksum",
     "binlog_format",
     "binlog_row_image",
@@ -70,7 +70,7 @@ def read_source_configuration_report(questions: SourceQueries, info: SourceInfo)
         tls_version=str(encryption[0][1]) if encryption else "",
         replicas=None if replicas is None else {each: f"{host}:{port}" for each, (host, port) in replicas.items()},
         filters=filters,
-        is_rds=retention is not None or expiry.is_rds(variables),
+        is_rds=retention is not None or server_info.is_rds(variables),
         rds_binlog_retention_hours=retention,
         semi_sync=questions.semi_sync(),
     )

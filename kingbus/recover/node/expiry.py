@@ -17,7 +17,7 @@ from kingbus.daemon.channel import Channel
 from kingbus.recover.node.recoveries import UNUSED_RECOVERY_EXPIRY_SECONDS, RecoveryOperations
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.replicas.dump.request import STATE_ALL_SENT
-from kingbus.relay.state.recoveries import iter_recovery_users
+from kingbus.relay.state.retention import iter_recovery_users
 
 FINISHED_RECOVERY_KEEP_SECONDS: Final = 3600
 """How long a point-in-time recovery is kept after the restored server has received all transactions, in case the server

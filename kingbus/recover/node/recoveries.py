@@ -61,8 +61,8 @@ from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.log.served_rows import decode_cached_gtid_set
 from kingbus.relay.replicas.nodes.source_nodes import iter_listener_addresses
 from kingbus.relay.state.contents import copy_protobuf_message
-from kingbus.relay.state.recoveries import iter_recovery_users
 from kingbus.relay.state.relay_state import RelayState
+from kingbus.relay.state.retention import iter_recovery_users
 
 UNUSED_RECOVERY_EXPIRY_SECONDS: Final = 7 * 86400
 """How long a new point-in-time recovery waits for the restored server's first connection before it expires. Restoring a

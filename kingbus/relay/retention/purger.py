@@ -36,7 +36,6 @@ from kingbus.relay.retention.replica_tracker import (
     ReplicaTracker,
 )
 from kingbus.relay.state.changes import VisibleEnd
-from kingbus.relay.state.recoveries import iter_files_needed_by_recoveries
 from kingbus.relay.state.retention import (
     NodeDiskUsage,
     OldestBinlogNeededByReplica,
@@ -44,6 +43,7 @@ from kingbus.relay.state.retention import (
     RetentionPolicy,
     compute_rocksdb_disk_budget,
     decide_automatic_purge,
+    iter_files_needed_by_recoveries,
     purge_before,
     purge_to,
 )

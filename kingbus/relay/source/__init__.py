@@ -3,15 +3,13 @@
 |---|---|
 | `receiver` | the main loop: when to connect to the source, and when to retry |
 | `damage` | whether a binlog file at the source is damaged |
-| `pausing` | whether the receiver may pause for a reader of the log |
-| `status` | the receiver's status, as shown to operators |
+| `status` | the receiver's status, as shown to operators, and whether it may pause for a reader of the log |
 | `start_check` | whether a stopped receiver could be started |
 | `sessions` | the steps of one replication session, from the login to the binlog dump |
 | `advice` | advice on a server's settings before it is stored |
-| `first_mode`, `mode_change` | the mode and the start that `auto` stands for; the change from positions to GTIDs |
+| `modes` | the mode and the start that `auto` stands for; the change from positions to GTIDs |
 | `spare` | idle connections to the source, for times when it accepts no new login |
-| `yielding` | keeps routine logins out of the last steps of a promotion |
-| `keeper` | records in the Raft log whether a failover would lose commits |
+| `polling` | changes at the source that end a session or go into the log, such as whether a failover loses commits |
 | `choice/` | decides which database server is the source |
 | `disk/` | finds out whether commits hang at the source's own disk |
 | `reach/` | finds out whether the nodes reach the source |

@@ -23,7 +23,7 @@ from kingbus.mysql.protocol.providers import (
     advise_longer_retention,
 )
 from kingbus.mysql.protocol.versions import parse_server_version
-from kingbus.mysql.servers import expiry
+from kingbus.mysql.servers import server_info
 from kingbus.mysql.servers.group import WRITES_OUTSIDE_GROUP_REASON
 from kingbus.mysql.servers.hourly_limits import (
     CLOSE_POLLING_NEEDS,
@@ -372,10 +372,10 @@ def _check_binlog_retention(survey: SourceConfigurationReport) -> SettingCheckRe
             verdict=VERDICT_WARNING,
             problem="the server looks like Amazon RDS, which by default deletes binary logs at once, and this user "
             "cannot read how long it keeps them",
-            hint=f"As its administrator: {expiry.RDS_RETENTION_QUERY}. If that shows NULL or less than 24 hours: "
+            hint=f"As its administrator: {server_info.RDS_RETENTION_QUERY}. If that shows NULL or less than 24 hours: "
             + RDS_SET_RETENTION_SQL,
         )
-    seconds = expiry.binlog_retention_seconds(
+    seconds = server_info.binlog_retention_seconds(
         survey.info.version, variables, survey.rds_binlog_retention_hours, address=survey.info.address
     )
     if provider and not seconds:
@@ -390,7 +390,7 @@ def _check_binlog_retention(survey: SourceConfigurationReport) -> SettingCheckRe
     if survey.rds_binlog_retention_hours is not None:
         hint = RDS_SET_RETENTION_SQL
         if not survey.rds_binlog_retention_hours.isdecimal():
-            is_aurora = seconds != expiry.BINLOG_RETENTION_DELETE_AT_ONCE
+            is_aurora = seconds != server_info.BINLOG_RETENTION_DELETE_AT_ONCE
             return SettingCheckResult(
                 name=name,
                 value="binlog retention hours: NULL",
@@ -405,7 +405,7 @@ def _check_binlog_retention(survey: SourceConfigurationReport) -> SettingCheckRe
             setting, advised = "binlog_expire_logs_seconds", SUGGESTED_RETENTION_SECONDS
         hint = _format_set_variable_hint(survey, setting, str(advised))
         wanted = _my_cnf_options_unless_managed(survey, **{setting: str(advised)})
-    if seconds == expiry.BINLOG_RETENTION_DELETE_AT_ONCE:
+    if seconds == server_info.BINLOG_RETENTION_DELETE_AT_ONCE:
         return SettingCheckResult(
             name=name, value=f"{setting}: 0", verdict=VERDICT_ERROR, problem=_NO_BINLOG_RETENTION_WARNING, hint=hint
         )

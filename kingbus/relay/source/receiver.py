@@ -65,21 +65,20 @@ from kingbus.relay.source.choice.inquiry import (
 from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.damage import SourceDamagedError
 from kingbus.relay.source.disk.watch import SourceDiskWatch
-from kingbus.relay.source.first_mode import FirstModeChooser
-from kingbus.relay.source.keeper import record_commit_loss_risk_after_error
+from kingbus.relay.source.mode_change import FirstModeChooser
+from kingbus.relay.source.monitor.address import needs_close_polls
 from kingbus.relay.source.monitor.group_role import SwitchGroupMemberError
-from kingbus.relay.source.monitor.lapses import AsyncCommitTracker
 from kingbus.relay.source.monitor.monitor import (
     PollIntervals,
     ReplicationConnectionState,
     SourceMonitor,
     build_divergence_problem,
 )
-from kingbus.relay.source.monitor.pace import needs_close_polls
 from kingbus.relay.source.monitor.retention import find_short_retention_problem
-from kingbus.relay.source.monitor.watch import SemiSyncPluginAddedError
+from kingbus.relay.source.monitor.stalls import AsyncCommitTracker
+from kingbus.relay.source.monitor.watch import SemiSyncPluginAddedError, record_commit_loss_risk_after_error
 from kingbus.relay.source.sessions import DumpRetryPlan, ReplicationSessionRunner, ServerNotUsableError
-from kingbus.relay.source.spare import PING_TIMEOUT_SECONDS, SpareSourceConnectionPool
+from kingbus.relay.source.spare import PING_TIMEOUT_SECONDS, SpareSourceConnectionPool, yield_to_promotion
 from kingbus.relay.source.start_check import StartCheck
 from kingbus.relay.source.status import (
     ReceiverStatus,
@@ -91,7 +90,6 @@ from kingbus.relay.source.status import (
     seconds_behind,
 )
 from kingbus.relay.source.stream.pump import ReservedDiskSpaceFullError
-from kingbus.relay.source.yielding import yield_to_promotion
 from kingbus.relay.state.command import COMMAND_FORMAT_VERSION_MAX
 from kingbus.relay.state.hosting import judge_source_hosting
 

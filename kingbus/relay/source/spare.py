@@ -5,7 +5,8 @@ A CREATE USER or GRANT that waits for the relay's acknowledgement holds a lock t
 privileges. The spare connections also help when the source has reached `max_connections`; they never occupy its extra
 slot for administrators.
 
-Replication still tries a new login first, because only that shows which server the address leads to now.
+Replication still tries a new login first, because only that shows which server the address leads to now. Routine logins
+are kept out of the last steps of a promotion, for which applications wait.
 """
 
 import math
@@ -34,7 +35,7 @@ from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParam
 from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.monitor.login_check import LoginRetryState
 from kingbus.relay.source.monitor.restarts import ServerProcessIdentity, SourceRestartDetector
-from kingbus.relay.source.yielding import yield_to_promotion
+from kingbus.relay.state.promotion import PROMOTION_SOURCE_SWITCHED
 
 _log = log.get_logger("receiver")
 
@@ -59,6 +60,9 @@ SPARE_SHORTAGE_WARNING_DELAY_SECONDS: Final = 10.0
 
 A shorter lack is normal after a start, or a change of leader or source.
 """
+
+YIELD_SECONDS_MAX: Final = 2.0
+_POLL_SECONDS: Final = 0.05
 
 
 def count_allowed_spare_connections(connections_max: int, voters: int) -> int:
@@ -355,3 +359,16 @@ class SpareSourceConnectionPool:
             if held in self._held:
                 self._remove_spare_connection(held)
                 held.connection.close()
+
+
+def is_source_being_opened(relay: ChannelBinlogReader) -> bool:
+    """Return whether a promotion has switched the source, and has yet to make it writable."""
+    choice = relay.state.choice
+    return choice is not None and choice.promotion.state == PROMOTION_SOURCE_SWITCHED
+
+
+async def yield_to_promotion(relay: ChannelBinlogReader) -> None:
+    """Wait briefly until the new source is writable. No commit can wait there before that."""
+    with trio.move_on_after(YIELD_SECONDS_MAX):
+        while is_source_being_opened(relay):  # noqa: ASYNC110 - a follower has no event for it
+            await trio.sleep(_POLL_SECONDS)

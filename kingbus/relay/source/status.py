@@ -1,5 +1,5 @@
 """Computes the status of the relay's replication from its source, from the last connection attempt and the current
-connection. This module does no I/O.
+connection, and whether the receiver may pause for a reader. This module does no I/O.
 """
 
 import math
@@ -8,9 +8,11 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kingbus.base.pb.command_pb2 import SourceChoice
+from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.base.problems import Effect, Problem, ProblemCode
 from kingbus.base.texts import add_channel_option_to_commands, format_promotion_command
 from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.protocol.providers import identify_provider
 from kingbus.mysql.servers.semi_sync import (
     SAFE_TIMEOUT_SECONDS_MIN,
     SemiSyncState,
@@ -18,14 +20,16 @@ from kingbus.mysql.servers.semi_sync import (
     find_unsafe_settings_problem,
 )
 from kingbus.mysql.servers.server_info import SourcePollResult
+from kingbus.relay.retention.gate import PullFacts
 from kingbus.relay.source.choice.codes import SourceDecisionCode
-from kingbus.relay.source.monitor.hangs import HungCommits
-from kingbus.relay.source.monitor.lapses import UnacknowledgedCommitIncrease, find_too_few_ack_replicas_problem
 from kingbus.relay.source.monitor.safety import does_problem_block_commits
 from kingbus.relay.source.monitor.stalls import (
+    HungCommits,
+    UnacknowledgedCommitIncrease,
     are_commits_stuck_on_semi_sync,
     detect_lost_acknowledgements,
     diagnose_waiting_commits,
+    find_too_few_ack_replicas_problem,
 )
 from kingbus.relay.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF, get_unfinished_promotion
 from kingbus.relay.state.reader_stops import describe_reader_stops, format_command_to_pass_stops
@@ -449,3 +453,43 @@ def _find_unsafe_semi_sync_problem(session: ReplicationSessionSnapshot) -> Probl
     return find_unsafe_settings_problem(
         session.address, session.recent_source_polls[-1].semi_sync, is_in_group=session.is_in_group
     )
+
+
+def derive_pull_facts(
+    session: ReplicationSessionSnapshot,
+    *,
+    dump: DumpProgress | None,
+    poll: SourcePollResult | None,
+    is_promoting: bool,
+    newest: FileRow | None,
+    now: float,
+) -> PullFacts:
+    """Return the facts of a started receiver, whose log ends with the file `newest`."""
+    # Without a dump nothing is held back: the receiver connects although a purge is postponed.
+    is_awaited = is_promoting or (dump is not None and _may_commits_wait(dump, poll))
+    if dump is None or newest is None:
+        return PullFacts(is_awaited=is_awaited)
+    # A replayed backup has events that are older than their file.
+    written_at = max(newest.last_time, newest.first_time, newest.start.created)
+    lag = now + session.clock_difference - written_at
+    if dump.seconds_since_idle_heartbeat is not None:
+        lag = min(lag, dump.seconds_since_idle_heartbeat)
+    return PullFacts(
+        is_awaited=is_awaited,
+        has_semi_sync=dump.acknowledged_position is not None,
+        lag_seconds=max(0.0, lag),
+        source_keeps_seconds=session.source_keeps_seconds,
+        is_retention_hidden=not session.source_keeps_seconds
+        and (session.is_relay or identify_provider(address=session.address, file_name=newest.name) is not None),
+    )
+
+
+def _may_commits_wait(dump: DumpProgress, poll: SourcePollResult | None) -> bool:
+    """Return whether semi-sync is on for this dump, and is not known to have timed out."""
+    if dump.acknowledged_position is None:
+        return False
+    if dump.acknowledged_position.is_requested:
+        return True
+    if poll is not None and poll.semi_sync is not None:
+        return poll.semi_sync.is_enabled and poll.semi_sync.is_waiting
+    return dump.acknowledged_position.source_waits_for_acks

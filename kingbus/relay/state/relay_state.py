@@ -29,26 +29,25 @@ from collections.abc import Iterable
 from kingbus.base.pb.command_pb2 import Command
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.base.pb.record_pb2 import RelayState as StateRecord
-from kingbus.relay.state.audit import append_audit_lines
-from kingbus.relay.state.backup_notes import apply_backup_registration
 from kingbus.relay.state.batches import apply_event_batch, apply_skipped_binlog_range
 from kingbus.relay.state.changes import REASON_ALREADY_APPLIED, CommandResult
 from kingbus.relay.state.configuration import (
+    apply_backup_registration,
     apply_channel_creation,
     apply_channel_removal,
     apply_cluster_identity,
     apply_cluster_key,
     apply_file_note,
+    apply_join_token,
     apply_member_attributes,
     apply_peer_tls,
     apply_server_certificate,
     apply_server_config,
+    apply_site_revision,
     apply_user_changes,
 )
 from kingbus.relay.state.contents import RelayStateData
-from kingbus.relay.state.join_tokens import apply_join_token
-from kingbus.relay.state.journal import append_journal_lines
-from kingbus.relay.state.last_lines import select_lines_up_to_index
+from kingbus.relay.state.last_lines import append_audit_lines, append_journal_lines, select_lines_up_to_index
 from kingbus.relay.state.purges import apply_binlog_purge
 from kingbus.relay.state.records import (
     add_audit_and_journal_lines,
@@ -65,7 +64,6 @@ from kingbus.relay.state.sessions import (
     apply_source_divergence,
     apply_source_settings,
 )
-from kingbus.relay.state.site_revision import apply_site_revision
 
 
 class RelayState(RelayStateData):

@@ -11,16 +11,20 @@ Clocks, disk usage and replica positions are all passed in, so that the decision
   long as `files_min` files remain and no replica that may return needs the file.
 * A file's age counts from when its last event was received, because a replayed backup has old
   timestamps. The event's own timestamp can only make the file younger.
+
+A point-in-time recovery in progress needs files too. Each recovery is stored as a special kingbus user, to whom the
+binlog is served only up to the recovery's stop position.
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import accumulate
 from typing import Final
 
 from kingbus.base.inputs.units import format_size
+from kingbus.base.pb.command_pb2 import User
 from kingbus.base.pb.record_pb2 import FileRow
 
 STATE_DATABASE_BASE_BYTES: Final = 64 << 20
@@ -372,3 +376,26 @@ def _build_purge_decision(
         replicas_losing_files=tuple(each.replica for each in needs if held <= each.index < first.first_index),
         is_current_file_too_large=is_too_large,
     )
+
+
+def iter_recovery_users(users: Mapping[str, User]) -> Iterator[User]:
+    """Yield the special users through which point-in-time recoveries read the binlog up to a stop position, ordered by
+    name.
+    """
+    return (users[name] for name in sorted(users) if users[name].HasField("end"))
+
+
+def iter_files_needed_by_recoveries(
+    users: Mapping[str, User], files: Sequence[FileRow], channel: int
+) -> Iterator[OldestBinlogNeededByReplica]:
+    """Yield, for each point-in-time recovery in progress on this replication channel, a request not to purge any stored
+    binlog file.
+
+    Even the oldest file may be needed, because the position of the restored server is unknown until that server
+    connects.
+    """
+    for user in iter_recovery_users(users):
+        if user.channel == channel and files and files[0].ordinal <= user.end.file:
+            yield OldestBinlogNeededByReplica(
+                replica=user.name, index=files[0].first_index, seen_seconds_ago=0.0, channel=channel
+            )

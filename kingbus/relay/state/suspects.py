@@ -4,18 +4,22 @@ after a crash or filtered replication.
 Such a server's GTID set and settings can look right, so the reason is stored in the Raft log under the server's UUID.
 The mark outlives a restart, a new address and `kingbus instance remove`. The functions here edit a copy of the
 `SourceChoice` record, which the caller then proposes through Raft.
+
+It also records the replicas that have received only some tables from the relay, because their kingbus user has a table
+filter. Such a replica's GTID set is complete, so nothing on the replica shows that it lacks data and must not become
+the source. The record is stored in `SourceChoice`, and stays until an operator removes it.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
 from kingbus.base.errors import KingbusError
-from kingbus.base.pb.command_pb2 import ServerRecord, SourceChoice
+from kingbus.base.pb.command_pb2 import FilteredReplica, ServerRecord, SourceChoice
 from kingbus.mysql.servers.facts import ServerDurabilityReport
 from kingbus.relay.state.ahead_readers import forget_ahead_reader, has_diverged
-from kingbus.relay.state.choice import decode_optional_gtid_set, remove_matching_entries
-from kingbus.relay.state.filtered_replicas import get_table_filter_user
+from kingbus.relay.state.choice import copy_with_next_revision, decode_optional_gtid_set, remove_matching_entries
 
 SERVER_HISTORY_RECORDS_MAX: Final = 256
 SUSPECT_REASON_CHARS_MAX: Final = 300
@@ -39,6 +43,11 @@ POSSIBLE_CRASH_WARNING: Final = "it has restarted without durable flushing, and 
 """The warning for a server that restarted with unsafe flush settings, until somebody has checked whether the server
 crashed. The warning blocks the server's promotion, but is no permanent mark, because a check with more privileges can
 clear the warning.
+"""
+
+TABLE_FILTERED_REPLICAS_MAX: Final = 1000
+"""The maximum number of replicas that can be recorded as having received only some tables. At the limit, further such
+replicas are refused: dropping an old record instead could let a server with incomplete data be promoted.
 """
 
 
@@ -359,3 +368,27 @@ def _drop_oldest_unmanaged_record(choice: SourceChoice) -> None:
             hint="remove a server that no longer exists: kingbus instance remove HOST:PORT",
         )
     choice.servers.remove(min(gone, key=lambda e: (bool(e.suspect or e.unexamined), bool(e.address))))
+
+
+def get_table_filter_user(choice: SourceChoice | None, key: str) -> str:
+    """Return the name of the kingbus user through whose table filter the replica with the server UUID `key` has
+    received only some tables. Returns "" if no filtered replication is recorded for that replica.
+    """
+    found = choice.filtered if choice is not None else ()
+    return next((each.user for each in found if each.server_uuid == key), "")
+
+
+def record_table_filtered_replica(
+    choice: SourceChoice, key: str, user: str, tables: Sequence[str] = (), since: bytes = b""
+) -> SourceChoice:
+    """Record that the replica with the identity `key` has received only some tables, because it logged in as `user`,
+    who has a table filter.
+
+    Returns the next revision of `choice`. If `user` is empty, the replica's record is removed instead.
+    """
+    found = copy_with_next_revision(choice)
+    del found.filtered[:]
+    found.filtered.extend(each for each in choice.filtered if each.server_uuid != key)
+    if user:
+        found.filtered.append(FilteredReplica(server_uuid=key, user=user, tables=tables, since=since))
+    return found

@@ -8,7 +8,7 @@ from kingbus.base.inputs.units import format_size
 from kingbus.failover.shared.upstreams import executed_at
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers import log_heads
-from kingbus.mysql.servers.recent_start import PrimaryLog
+from kingbus.mysql.servers.log_heads import PrimaryLog
 from kingbus.mysql.servers.server_info import GTID_MODE
 from kingbus.setup.apply.context import WAIT_SECONDS_MAX, Context, wait_or_refuse
 from kingbus.setup.apply.plan import LAG_SECONDS_MAX

@@ -9,11 +9,11 @@ from kingbus.base.inputs.units import format_size
 from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set
 from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.mysql.servers.facts import DatabaseServerFacts
-from kingbus.mysql.servers.log_heads import Head
-from kingbus.mysql.servers.recent_start import (
+from kingbus.mysql.servers.log_heads import (
     CATCH_UP_TEXT,
     FILES_MAX,
     RESERVE_SHARE,
+    Head,
     PrimaryLog,
     format_start,
     reach_back,

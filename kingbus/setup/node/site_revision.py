@@ -13,7 +13,7 @@ from kingbus.base.pb.command_pb2 import Command, SiteRevision
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
-from kingbus.relay.state.site_revision import may_record_site_revision
+from kingbus.relay.state.configuration import may_record_site_revision
 
 
 class RecordSite(Body):

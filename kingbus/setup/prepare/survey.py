@@ -9,7 +9,7 @@ from kingbus.base.errors import KingbusError
 from kingbus.failover.readiness.inspection import LOGIN_SECONDS_MAX, ServerInspection, inspect_server
 from kingbus.failover.shared.unlogged import may_grant
 from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.mysql.servers import expiry
+from kingbus.mysql.servers import server_info
 from kingbus.mysql.servers.behaviour.reading import Behaviour, read_behaviour
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.privileges import SEE_REPLICATION
@@ -19,7 +19,7 @@ from kingbus.mysql.servers.server_info import GTID_MODE, choose_mode
 from kingbus.setup.folder.site import Kind
 
 _VARIABLES: Final = (
-    *expiry.BINLOG_RETENTION_VARIABLES,
+    *server_info.BINLOG_RETENTION_VARIABLES,
     *("datadir", "socket", "log_bin", "max_binlog_size", "gtid_mode", "enforce_gtid_consistency", "gtid_strict_mode"),
     *("binlog_format", "binlog_row_image", "binlog_row_metadata", "binlog_checksum"),
     *("sync_binlog", "innodb_flush_log_at_trx_commit", "log_bin_trust_function_creators", "partial_revokes"),
@@ -74,7 +74,7 @@ class Server:
     @property
     def retention_seconds(self) -> float:
         """How long it keeps its binary logs; 0 is until they are purged."""
-        return max(expiry.binlog_retention_seconds(self.facts.version, self.variables, None), 0)
+        return max(server_info.binlog_retention_seconds(self.facts.version, self.variables, None), 0)
 
 
 def read_server(account: OperatorAccount, address: str, *, relay_user: str, kind: Kind) -> Server:

@@ -5,7 +5,7 @@ import contextlib
 import pymysql
 import pytest
 
-from kingbus.relay.source.stream.semi_sync_exit import EMPTY_ACKNOWLEDGEMENT
+from kingbus.relay.source.stream.acknowledger import EMPTY_ACKNOWLEDGEMENT
 from tests.support import processes, servers, workload
 from tests.support.certificates import certificate
 from tests.support.cluster import LISTENER_PASSWORD, LISTENER_USER, KingbusCluster, KingbusNode

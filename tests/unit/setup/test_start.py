@@ -7,8 +7,7 @@ import pytest
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.facts import DatabaseServerFacts
-from kingbus.mysql.servers.log_heads import Head
-from kingbus.mysql.servers.recent_start import PrimaryLog
+from kingbus.mysql.servers.log_heads import Head, PrimaryLog
 from kingbus.setup.apply.start import Start, choose_start, count_bytes_after
 
 UUID = "11111111-1111-1111-1111-111111111111"

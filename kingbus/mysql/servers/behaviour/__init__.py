@@ -1,7 +1,7 @@
 """Decides whether a candidate would treat applications as the primary does.
 
 `table` lists the global variables that change stored data or who may log in. `reading` reads them, with the time zone,
-TLS and the authentication plugins. `authorities` names those behind a server's certificate.
+TLS, the authorities behind a server's certificate and the authentication plugins.
 `differences` compares two readings, and words the warning and its remedy. `handover` chooses the values that a
 promotion gives to the candidate.
 """

@@ -52,7 +52,12 @@ from kingbus.relay.source.choice.anonymous_part import AnonymousPart
 from kingbus.relay.source.choice.anonymous_reader import AnonymousPartReader, may_have_anonymous_part
 from kingbus.relay.source.choice.bookmarks import BinlogPlace, Bookmarks, query_binlog_end, takes_bookmarks
 from kingbus.relay.source.choice.codes import SourceDecisionCode
-from kingbus.relay.source.choice.decision import SourceDecision, decide_source_action
+from kingbus.relay.source.choice.decision import (
+    SourceDecision,
+    decide_source_action,
+    is_still_at_place,
+    revise_for_wrong_server,
+)
 from kingbus.relay.source.choice.differences import (
     find_accepted_gtids_to_relay,
     find_possibly_errant_gtids,
@@ -69,17 +74,15 @@ from kingbus.relay.source.choice.inputs import (
     RelaySourceState,
     SourceDecisionContext,
 )
-from kingbus.relay.source.choice.later_ddl import LaterDdlReader
-from kingbus.relay.source.choice.own_reader import FORMER_READ_SECONDS, OwnTransactionReader
+from kingbus.relay.source.choice.own_reader import FORMER_READ_SECONDS, LaterDdlReader, OwnTransactionReader
 from kingbus.relay.source.choice.own_transactions import OwnTransactions
 from kingbus.relay.source.choice.place.finder import PlaceFinder
 from kingbus.relay.source.choice.place.verdict import Outcome, PlaceRequest, PlaceVerdict, ServerFacts
 from kingbus.relay.source.choice.proof import TransactionHistoryComparer
 from kingbus.relay.source.choice.recent_tables import allot_seconds
 from kingbus.relay.source.choice.records import SourceChoiceStore
-from kingbus.relay.source.choice.stored_weights import are_stored_transactions_harmless
+from kingbus.relay.source.choice.samples import are_stored_transactions_harmless
 from kingbus.relay.source.choice.unshared import find_gtids_never_to_arrive
-from kingbus.relay.source.choice.wrong_server import is_still_at_place, revise_for_wrong_server
 from kingbus.relay.source.session_plan import (
     describe_invalid_source_config,
     describe_source_flavor_mismatch,

@@ -2,6 +2,9 @@
 
 Each read has a time limit, and the next one goes on where it ended. Earlier results count only if the server still has
 the last harmless transaction unchanged, because a server that was reset or restored uses its GTIDs again.
+
+`LaterDdlReader` looks for the old source's DDL that follows a new server's first change in that server's log, with
+GTIDs. DML that was logged as a statement counts as DDL here, if `mysql.statements.dependence` names it.
 """
 
 import contextlib
@@ -10,29 +13,39 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+import numpy as np
 import trio
 
 from kingbus.base.errors import KingbusError
 from kingbus.mysql.binlog.event_types import GTID_EVENT_TYPES, EventType
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.header import EVENT_TYPE_OFFSET, FIRST_EVENT_POSITION
+from kingbus.mysql.binlog.ingest import IngestedBatch
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.binlog.mariadb_order import last_sequence_by_server
 from kingbus.mysql.servers.server_info import SourceInfo
+from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.anonymous_part import AnonymousPart
 from kingbus.relay.source.choice.columns import ColumnDifference
 from kingbus.relay.source.choice.content import ComparableTransactionPrefix
-from kingbus.relay.source.choice.dumps import Dump, DumpRequest, ServerAccess, request_only
+from kingbus.relay.source.choice.dumps import Dump, DumpRequest, ServerAccess, read_log, request_only
 from kingbus.relay.source.choice.flavors import create_server_gtid_comparer
 from kingbus.relay.source.choice.flavors.mariadb import find_position_before_own_gtids
+from kingbus.relay.source.choice.flavors.server_sets import Gtid
 from kingbus.relay.source.choice.inputs import RelaySourceState
-from kingbus.relay.source.choice.own_transactions import LogPlace, OwnTransactions, OwnTransactionSorter
+from kingbus.relay.source.choice.own_transactions import LaterDdl, LogPlace, OwnTransactions, OwnTransactionSorter
+from kingbus.relay.source.choice.place.served_dml import ServedDmlReader
+from kingbus.relay.source.choice.transactions import Transactions
+from kingbus.relay.state.contents import copy_protobuf_message
 
 BRIEF_READ_SECONDS: Final = 0.5
 """The limit when candidates are ranked, for which a guard may wait. A brief read that finds nothing is not repeated."""
 READ_SECONDS_MAX: Final = 60.0
 FORMER_READ_SECONDS: Final = 3.0
 """The limit at a server that may be a second writer, which the status must show soon."""
+
+SECONDS_MAX: Final = 20.0
+_STATEMENTS_MAX: Final = 10_000
 
 
 class OwnTransactionReader:
@@ -165,3 +178,48 @@ class OwnTransactionReader:
 def _identify(known: RelaySourceState, info: SourceInfo) -> object:
     """Return what the results depend on. On MariaDB, a harmless transaction covers the accepted ones before it."""
     return info.server_instance_key, known.accepted_errant_gtids if info.flavor == MARIADB else None
+
+
+class LaterDdlReader:
+    """Reads one server's log from `first` to its end. Each read has a time limit, and the next goes on from there."""
+
+    def __init__(self, first: LogPlace, relay: ChannelBinlogReader) -> None:
+        self._served = ServedDmlReader(relay)
+        self._served_since: int | None = None
+        self.first = self._next = first
+        self._lock = trio.Lock()
+        self._found: dict[Gtid, str] = {}
+
+    async def read(self, access: ServerAccess, served: GtidSet, *, seconds: float) -> LaterDdl:
+        """Return the first DDL among the transactions `served`, or how far the log has been read."""
+        is_done, text = False, ""
+        with trio.move_on_after(min(seconds, SECONDS_MAX)), contextlib.suppress(KingbusError):
+            async with self._lock:
+                if not self._find(served):
+                    await self._read_on(access, served)
+                if not self._find(served) and self._served_since is not None:
+                    text = await self._served.find(self._served_since)
+                is_done = len(self._found) < _STATEMENTS_MAX
+        text = self._find(served) or text
+        return LaterDdl(text, "" if text or is_done else f"{self._next.file}:{self._next.position}")
+
+    def _find(self, served: GtidSet) -> str:
+        return next((text for gtid, text in self._found.items() if served.contains_gtid(*gtid)), "")
+
+    async def _read_on(self, access: ServerAccess, served: GtidSet) -> None:
+        def take(batch: IngestedBatch, parts: list[Transactions]) -> bool:
+            meta, place = batch.meta, self._next
+            if meta.HasField("file_start"):
+                place = LogPlace(meta.file_name, meta.start_position, copy_protobuf_message(meta.file_start))
+            for part in parts:
+                is_replicated = part.origins != access.info.server_id
+                self._served_since = part.find_earliest_second(is_replicated, self._served_since)
+                for number, text in part.iter_dependent(np.ones(len(part), np.bool_)):
+                    gtid = ComparableTransactionPrefix(event=next(part.read_events(number))).gtid
+                    self._found.setdefault(gtid, text)
+                    if served.contains_gtid(*gtid):
+                        return False
+            self._next = place._replace(position=meta.visible_position) if meta.visible_packets else place
+            return len(self._found) < _STATEMENTS_MAX
+
+        await read_log(access, take, self._next)

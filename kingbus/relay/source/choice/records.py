@@ -23,7 +23,7 @@ from kingbus.relay.source.choice.inputs import CandidateServerReport, RelaySourc
 from kingbus.relay.source.choice.own_transactions import INTERVALS_MAX
 from kingbus.relay.source.choice.place.verdict import PlaceVerdict
 from kingbus.relay.source.choice.rules.case import is_source_awaiting_promotion, looks_like_primary
-from kingbus.relay.source.choice.stored_weights import are_stored_transactions_harmless
+from kingbus.relay.source.choice.samples import are_stored_transactions_harmless
 from kingbus.relay.source.choice.waived import derive_waiver_time
 from kingbus.relay.state.choice import (
     REASON_EQUIVALENT_PEER,

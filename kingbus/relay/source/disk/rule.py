@@ -2,9 +2,13 @@
 
 A lack of commits proves nothing: the source may be idle, locked, or waiting for semi-sync. A hang needs a client that
 wants to write, and a request to the disk that does not end.
+
+The source's binlog file is measured while a transaction is being written to it. Every statement that shows the size
+waits for that write. A dump does not, and is refused if it would begin beyond the file's end.
 """
 
 import math
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Final, TypeAlias
@@ -23,6 +27,11 @@ _WRITES_OF_A_BATCH: Final = 2
 """The doublewrite buffer's own writes, by which `queued_writes` is too low while they last."""
 _SAMPLE_SECONDS_MAX: Final = 5.0
 """Of a longer time between two samples, the rest may have been a stall of the whole machine."""
+
+_POSITION_MAX: Final = (1 << 32) - 1
+_BEYOND_MEASURE_BYTES: Final = 1 << 40
+_WIDENING: Final = 8
+_PRECISION: Final = 64
 
 
 class Unmeasured(Enum):
@@ -156,3 +165,21 @@ def judge_growth(first: Growth, last: Growth, *, is_innodb_stuck: bool, has_sent
         return DiskVerdict.WORKS
     is_proven = last == first and (last in {0, Unmeasured.BLOCKED} or (isinstance(last, int) and has_sent_all))
     return DiskVerdict.HANGS if is_proven or is_innodb_stuck else DiskVerdict.UNKNOWN
+
+
+async def measure_growth(has_position: Callable[[int], Awaitable[bool]], known_size: int) -> Growth:
+    """Find by how much the file exceeds `known_size`. An unchanged file gives the same result."""
+    room = _POSITION_MAX - known_size
+    if room <= 0 or not await has_position(known_size):
+        return Unmeasured.UNKNOWN
+    if not await has_position(known_size + 1):
+        return 0
+    low, high = 1, min(room, SMALL_GROWTH_BYTES)
+    while await has_position(known_size + high):
+        if high == room:
+            return _BEYOND_MEASURE_BYTES
+        low, high = high, min(room, high * _WIDENING)
+    while high - low > max(SMALL_GROWTH_BYTES, low // _PRECISION):
+        middle = (low + high) // 2
+        low, high = (middle, high) if await has_position(known_size + middle) else (low, middle)
+    return high

@@ -27,7 +27,6 @@ from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.dumps import has_binlog_position
 from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParameters
 from kingbus.relay.source.choice.records import SourceChoiceStore
-from kingbus.relay.source.disk.growth import measure_growth
 from kingbus.relay.source.disk.rule import (
     DISK_HANG_SECONDS,
     DOUBT_SECONDS,
@@ -38,6 +37,7 @@ from kingbus.relay.source.disk.rule import (
     Growth,
     Unmeasured,
     judge_growth,
+    measure_growth,
     seconds_allowed,
 )
 from kingbus.relay.source.monitor.monitor import ReplicationConnectionState, SourceMonitor

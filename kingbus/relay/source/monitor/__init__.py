@@ -4,15 +4,12 @@
 |---|---|
 | `monitor` | when each address is polled; the source's health and problems |
 | `address` | the latest reports from one address, and when to log in there |
-| `watch` | changes at the source that end a session or go into the log |
-| `pace` | whether the source is polled closely or lightly |
 | `retention` | how long the source really keeps its binlog files |
 | `group_role` | which member of a group to pull from |
 | `demotion` | what to do about a source that has become read-only |
 | `login_check` | whether the source would accept the next login |
 | `restarts` | whether the source has restarted, or been replaced, since it was verified |
 | `offset_probe` | whether a reader's offset is also one of the source's |
-| `hangs` | how long commits hung while the relay was away |
-| `lapses` | how many commits were confirmed without semi-sync |
-| `stalls`, `safety` | whether commits wait, and whether the confirmed ones are in the relay |
+| `commits` | whether commits wait, how long they hung, and how many were confirmed without semi-sync |
+| `safety` | whether the confirmed commits are in the relay |
 """

@@ -1,8 +1,12 @@
 """Stores the latest poll results for one database server address, and decides when to log in there again.
 
 There are two kinds of poll. `SourceMonitor` logs in anew each time, which shows whether the relay could reconnect.
-During replication, the module `watch` also queries the source on a connection that stays open. Only the
-first kind retries a refused login, because each refusal may count towards locking the account.
+During replication, the module `polling` also queries the source on a connection that stays open. Only the first kind
+retries a refused login, because each refusal may count towards locking the account.
+
+The source is polled closely or lightly. Close polls come every second, and each new login examines the server anew.
+They are for a relay that may have to change its source by itself, or on which commits depend. Any other relay only
+reports what it finds, and polls lightly.
 """
 
 from collections.abc import Awaitable, Callable
@@ -19,11 +23,14 @@ from kingbus.base.problems import Problem
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.connection import SourceConnection
 from kingbus.mysql.servers.errors import SourceRefusedError, SourceUnreachableError
+from kingbus.mysql.servers.group import candidate_source_addresses
 from kingbus.mysql.servers.server_info import SourceInfo, SourcePollResult
 from kingbus.relay.source.choice.flavors.server_sets import filter_gtids_originating_on_server
 from kingbus.relay.source.choice.inquiry import ServerExamination
 from kingbus.relay.source.monitor.login_check import PRIVILEGE_CHECK_PAUSE_SECONDS, LoginRetryState
 from kingbus.relay.source.monitor.stalls import SEMI_SYNC_POLL_HISTORY_LENGTH
+from kingbus.relay.state.promotion import get_unfinished_promotion
+from kingbus.relay.state.relay_state import RelayState
 
 _log = log.get_logger("receiver")
 
@@ -31,6 +38,15 @@ LOGIN_RETRY_POLL_SECONDS: Final = 1.0
 """After a server has refused the relay's login, how often a waiting task checks whether it may try again. Polling is
 needed because storing a new password triggers no event.
 """
+
+
+def needs_close_polls(state: RelayState) -> bool:
+    """Return whether semi-sync, a guard, a promotion or a second source address depends on the polls."""
+    config, choice = state.source_config, state.choice
+    if config is None:
+        return False
+    may_be_replaced = choice is not None and (choice.is_guarded or get_unfinished_promotion(choice) is not None)
+    return config.semi_sync or may_be_replaced or len(candidate_source_addresses(config, state.source)) > 1
 
 
 @dataclass(slots=True, kw_only=True)
@@ -101,7 +117,7 @@ class ServerAddressPollState:
         oldest first, up to `SEMI_SYNC_POLL_HISTORY_LENGTH`.
         """
         self.is_polled_lightly = False
-        """Whether the last of these polls was a light one; see `pace`."""
+        """Whether the last of these polls was a light one; see `needs_close_polls`."""
         self.is_disk_awaited = False
         """Whether the last polls show a request to the source's disk that may not end."""
         self.read_only = False

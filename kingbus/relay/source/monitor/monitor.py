@@ -35,9 +35,8 @@ from kingbus.relay.source.choice.rules.case import (
     looks_like_primary,
     wants_replica_as_source,
 )
-from kingbus.relay.source.monitor.address import ServerAddressPollState
+from kingbus.relay.source.monitor.address import ServerAddressPollState, needs_close_polls
 from kingbus.relay.source.monitor.demotion import build_demotion_problem
-from kingbus.relay.source.monitor.pace import needs_close_polls
 from kingbus.relay.state.choice import REASON_FAILOVER
 from kingbus.relay.state.hosting import judge_source_hosting
 from kingbus.relay.state.promotion import get_unfinished_promotion

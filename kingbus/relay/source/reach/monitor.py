@@ -30,7 +30,7 @@ from kingbus.relay.source.reach.outages import LeaderlessPeriodTracker
 from kingbus.relay.source.reach.probe import PROBE_LOGIN_TIMEOUT_SECONDS, SourceLivenessProbe, SourceProbeResult
 from kingbus.relay.source.reach.silence import SilenceTimer
 from kingbus.relay.source.receiver import BinlogReceiver
-from kingbus.relay.source.yielding import is_source_being_opened
+from kingbus.relay.source.spare import is_source_being_opened
 from kingbus.relay.state.instances import stays_closed
 from kingbus.relay.state.promotion import get_unfinished_promotion
 from kingbus.transport.transport import Transport

@@ -9,7 +9,7 @@ import trio
 
 from kingbus.admin.common.audit import SIMILAR_AUDIT_LINES_PER_MINUTE_MAX, AuditLogWriter, redact_request_body
 from kingbus.base.pb.command_pb2 import SourceChoice
-from kingbus.relay.state.audit import LINES_MAX
+from kingbus.relay.state.last_lines import LINES_MAX
 from tests.support.admin.api_client import SOURCE, Browser
 from tests.support.admin.failover import CANDIDATES, FIRST, SECOND
 from tests.support.admin.fakes import Pair

@@ -5,8 +5,8 @@ from unittest.mock import MagicMock
 import pymysql
 import pytest
 
-from kingbus.mysql.servers.expiry import BINLOG_RETENTION_DELETE_AT_ONCE, RDS_RETENTION_QUERY
 from kingbus.mysql.servers.questions import SourceQueries
+from kingbus.mysql.servers.server_info import BINLOG_RETENTION_DELETE_AT_ONCE, RDS_RETENTION_QUERY
 
 MONTH = {"binlog_expire_logs_seconds": "2592000"}
 NEVER = {"binlog_expire_logs_seconds": "0"}

@@ -5,7 +5,6 @@ import trio
 
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.disk_counters import DiskCounters
-from kingbus.relay.source.disk.growth import measure_growth
 from kingbus.relay.source.disk.rule import (
     DISK_HANG_SECONDS,
     DiskSample,
@@ -13,6 +12,7 @@ from kingbus.relay.source.disk.rule import (
     DiskWaits,
     Unmeasured,
     judge_growth,
+    measure_growth,
     seconds_allowed,
 )
 

@@ -7,11 +7,11 @@ import pytest
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.semi_sync import SemiSyncState
 from kingbus.mysql.servers.server_info import SourcePollResult
-from kingbus.relay.source.monitor.lapses import find_too_few_ack_replicas_problem
 from kingbus.relay.source.monitor.stalls import (
     SEMI_SYNC_POLL_HISTORY_LENGTH,
     detect_lost_acknowledgements,
     diagnose_waiting_commits,
+    find_too_few_ack_replicas_problem,
 )
 
 A = "50b5308f-e4f4-11f1-a9f2-02fc00000001"

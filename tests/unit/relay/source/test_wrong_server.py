@@ -7,7 +7,7 @@ import pytest
 
 from kingbus.base.pb.command_pb2 import ReceiverSession, RetiredServer, SourceChoice, SourceConfig
 from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.relay.source.choice.decision import SourceDecision, decide_source_action
+from kingbus.relay.source.choice.decision import SourceDecision, decide_source_action, revise_for_wrong_server
 from kingbus.relay.source.choice.inputs import (
     CandidateServerReport,
     HistoryComparison,
@@ -17,7 +17,6 @@ from kingbus.relay.source.choice.inputs import (
 )
 from kingbus.relay.source.choice.own_transactions import OwnTransactions
 from kingbus.relay.source.choice.place.verdict import Outcome, PlaceVerdict
-from kingbus.relay.source.choice.wrong_server import revise_for_wrong_server
 from tests.support.source.server_info import source_info
 
 BLUE, GREEN = str(UUID(int=0xA)), str(UUID(int=0xB))

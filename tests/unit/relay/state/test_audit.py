@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.base.pb.command_pb2 import AuditLine, AuditLines, Command
-from kingbus.relay.state import audit
+from kingbus.relay.state import last_lines
 from kingbus.relay.state.relay_state import RelayState
 
 
@@ -15,8 +15,8 @@ def added(state: RelayState, number: int, *, text: str = "") -> str:
 
 def test_audit_log_keeps_the_newest_lines_within_count_and_byte_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     """At most so many, of so many bytes together; one that is too long is refused."""
-    monkeypatch.setattr(audit, "LINES_MAX", 5)
-    monkeypatch.setattr(audit, "BYTES_MAX", 200)
+    monkeypatch.setattr(last_lines, "LINES_MAX", 5)
+    monkeypatch.setattr(last_lines, "BYTES_MAX", 200)
     state = RelayState()
     for number in range(1, 9):
         assert not added(state, number)
@@ -24,7 +24,7 @@ def test_audit_log_keeps_the_newest_lines_within_count_and_byte_limits(monkeypat
     assert [line.index for line in state.audit] == [4, 5, 6, 7, 8]
     assert not added(state, 9, text="x" * 175)
     assert [line.time for line in state.audit] == [8, 9]
-    assert "longer than" in added(state, 10, text="x" * audit.AUDIT_LINE_BYTES_MAX)
+    assert "longer than" in added(state, 10, text="x" * last_lines.AUDIT_LINE_BYTES_MAX)
     again = RelayState.from_record(state.to_record())
     assert again.audit == state.audit
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.base.pb.command_pb2 import Command, JoinToken
-from kingbus.relay.state import join_tokens
+from kingbus.relay.state import configuration
 from kingbus.relay.state.relay_state import RelayState
 from tests.support.state.applied_commands import Applied
 
@@ -53,7 +53,7 @@ def test_a_used_or_revoked_token_is_remembered_for_a_day() -> None:
 
 def test_at_the_token_limit_the_oldest_finished_token_is_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     """Tokens that ended make room, the oldest first; open ones never do."""
-    monkeypatch.setattr(join_tokens, "TOKENS_MAX", 3)
+    monkeypatch.setattr(configuration, "TOKENS_MAX", 3)
     applied = Applied()
     for name in ("a", "b", "c"):
         assert applied.apply(token(name)).is_accepted

@@ -6,12 +6,9 @@ transactions are looked for by these in the server's whole log, and the place is
 | module | contains |
 |---|---|
 | `window` | the relay's last transactions |
-| `matching` | what a server's log has of those, and what else lies among them |
-| `likeness` | a comparison by content at a named place, for logs without commit times |
-| `twins` | the count of the transactions that look like the relay's last one |
+| `matching` | what a server's log has of those, with which columns, and what else lies among them |
+| `likeness` | a comparison by content at a named place, and the count of twins, for logs without commit times |
 | `served_dml` | the relay's statements that may depend on the server's additions |
-| `tables` | the tables that have other columns at the server |
-| `unread` | the old source's changes that follow a relay which has none to compare |
 | `verdict` | the place or the refusal, with its advice |
 | `finder` | the leader's tasks that read a server's log |
 """

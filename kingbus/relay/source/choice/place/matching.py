@@ -2,10 +2,18 @@
 
 Memory does not grow with the log. Only a transaction that the relay may lack is read on its own, and only up to a
 limit. This module does no I/O.
+
+It notes the tables for which a server has logged the relay's transactions with other columns. For each table, the last
+such transaction counts, because the old source may have got the same change later. Earlier epochs are not compared,
+since a change of source has settled them.
+
+It also finds the old source's changes in a new server's log by their time alone. That is all the evidence there is if
+the relay has no change of its own to compare, as when it is new.
 """
 
 from collections import deque
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -13,16 +21,14 @@ from numpy.typing import NDArray
 
 from kingbus.base.inputs.places import Place
 from kingbus.base.pb.command_pb2 import FileStart
+from kingbus.mysql.binlog.arrays import Int64Array
 from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
 from kingbus.mysql.protocol.providers import Provider
 from kingbus.mysql.statements.additions import Addition
 from kingbus.mysql.statements.redefinitions import Redefinition
 from kingbus.mysql.statements.summary import TransactionSummary, Weight, summarize_transaction
-from kingbus.relay.source.choice.columns import ColumnDifference
-from kingbus.relay.source.choice.place.likeness import COMPARED_MAX, SAMPLES_MAX, Sample, take_samples
-from kingbus.relay.source.choice.place.tables import TableComparison
-from kingbus.relay.source.choice.place.twins import LastSecond
-from kingbus.relay.source.choice.place.unread import UnreadChanges
+from kingbus.relay.source.choice.columns import ColumnDifference, LoggedTable, compare_columns
+from kingbus.relay.source.choice.place.likeness import COMPARED_MAX, SAMPLES_MAX, LastSecond, Sample, take_samples
 from kingbus.relay.source.choice.place.window import Window
 from kingbus.relay.source.choice.transactions import MICROSECONDS, Spot, Transactions
 from kingbus.relay.source.choice.weighing import is_harmless, is_needless
@@ -326,3 +332,82 @@ class LogMatcher:
 def _list_distinct(numbers: NDArray[np.int64]) -> list[int]:
     distinct: list[int] = (numbers[:1] if (numbers == numbers[0]).all() else np.unique(numbers)).tolist()
     return distinct
+
+
+@dataclass(eq=False, repr=False)
+class TableComparison:
+    """Is fed a server's log in order. `differences` describes the columns of each table that differs."""
+
+    window: Window
+    differences: dict[str, ColumnDifference]
+
+    def add_shared(self, found: Transactions, theirs: Int64Array, ours: Int64Array) -> None:
+        """Compare the transactions `theirs` among `found` with the same ones, `ours`, in the window."""
+        is_due = ours >= self.window.of_earlier_epochs
+        theirs, ours = theirs[is_due], ours[is_due]
+        for number in found.select_last_of_tables(theirs):
+            part, at = self.window.locate(int(ours[np.searchsorted(theirs, number)]))
+            known = part.read_tables(at)
+            for name, table in found.read_tables(number).items():
+                if name in known:
+                    self._compare(name, known[name], table)
+
+    def add_preceding(self, found: Transactions, numbers: Int64Array) -> None:
+        """Compare transactions before a named place. Without commit times, origin and second identify them."""
+        seconds = found.read_seconds()
+        for number in found.select_last_of_tables(numbers[np.isin(seconds[numbers], self._last_seconds)]):
+            for name, table in found.read_tables(number).items():
+                known = self._last_tables.get(name)
+                if known is not None and known[:2] == (found.origins[number], seconds[number]):
+                    self._compare(name, known[2], table)
+
+    def _compare(self, name: str, old: LoggedTable, new: LoggedTable) -> None:
+        if difference := compare_columns(old, new):
+            self.differences[name] = difference
+        else:
+            self.differences.pop(name, None)
+
+    @cached_property
+    def _last_tables(self) -> dict[str, tuple[int, int, LoggedTable]]:
+        """The origin, second and map of each table's last transaction in the window."""
+        tables, earlier = {}, self.window.of_earlier_epochs
+        for part in self.window.parts:
+            seconds = part.read_seconds()
+            for number in part.select_last_of_tables(np.arange(max(0, earlier), len(part))):
+                for name, table in part.read_tables(number).items():
+                    tables[name] = int(part.origins[number]), int(seconds[number]), table
+            earlier -= len(part)
+        return tables
+
+    @cached_property
+    def _last_seconds(self) -> Int64Array:
+        return np.array(sorted({second for _, second, _ in self._last_tables.values()}), np.int64)
+
+
+class UnreadChanges:
+    """Is fed a server's log in order, and divides the old source's transactions by the relay's last second."""
+
+    def __init__(self, window: Window) -> None:
+        self._origin, self._second = window.source_id, window.last_second
+        self.older_end: Spot | None = None
+        """The end of the last transaction from before that second."""
+        self.doubtful: Spot | None = None
+        """The first change of that very second, which may precede the relay's end or follow it."""
+        self.first: Spot | None = None
+        """The first later change, which the relay certainly lacks."""
+
+    def add(self, found: Transactions, file: int) -> None:
+        if self.first is not None:
+            return
+        seconds = np.where(found.stamps > 0, found.stamps // MICROSECONDS, found.read_seconds())
+        is_of_source = found.origins == self._origin
+        for number in np.flatnonzero(is_of_source & (seconds >= self._second)).tolist():
+            is_later, start = seconds[number] > self._second, Spot(file, int(found.starts[number]))
+            is_wanted = is_later or self.doubtful is None
+            if is_wanted and not is_harmless(summarize_transaction(found.read_events(number))):
+                if is_later:
+                    self.first = start
+                    break
+                self.doubtful = start
+        if len(older := np.flatnonzero(is_of_source & (seconds < self._second))):
+            self.older_end = Spot(file, int(found.ends[older[-1]]))

@@ -22,10 +22,8 @@ from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
 from kingbus.mysql.protocol.providers import Provider
 from kingbus.mysql.statements.summary import TransactionSummary, summarize_transaction
 from kingbus.relay.source.choice.columns import name_tables_with_differences, select_unexplained
-from kingbus.relay.source.choice.place.likeness import PlaceFit, compare_ends, take_samples
-from kingbus.relay.source.choice.place.matching import CHANGES_MAX, Change, LogMatcher
-from kingbus.relay.source.choice.place.twins import Twins
-from kingbus.relay.source.choice.place.unread import UnreadChanges
+from kingbus.relay.source.choice.place.likeness import PlaceFit, Twins, compare_ends, take_samples
+from kingbus.relay.source.choice.place.matching import CHANGES_MAX, Change, LogMatcher, UnreadChanges
 from kingbus.relay.source.choice.transactions import Spot
 from kingbus.relay.source.choice.weighing import (
     advise_gap,

@@ -10,9 +10,12 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.relay.source.choice.columns import name_tables_with_differences, select_unexplained
 from kingbus.relay.source.choice.differences import find_possibly_errant_gtids
 from kingbus.relay.source.choice.own_transactions import LaterDdl, OwnTransactions
-from kingbus.relay.source.choice.rules.anonymous import describe_anonymous_changes
 from kingbus.relay.source.choice.rules.case import CandidateSourceServer, SourceRuleExplanation
-from kingbus.relay.source.choice.rules.continuity import check_comparison_refused, check_history_comparison_pending
+from kingbus.relay.source.choice.rules.continuity import (
+    check_comparison_refused,
+    check_history_comparison_pending,
+    describe_anonymous_changes,
+)
 from kingbus.relay.source.choice.rules.remedies import (
     READ_OLD_SERVER_ADVICE,
     advise_accepting_errant,

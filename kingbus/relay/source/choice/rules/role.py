@@ -11,7 +11,7 @@ from kingbus.relay.source.choice.rules.case import (
     is_source_awaiting_promotion,
 )
 from kingbus.relay.source.choice.rules.remedies import get_rebuild_effect, seed_command
-from kingbus.relay.state.filtered_replicas import get_table_filter_user
+from kingbus.relay.state.suspects import get_table_filter_user
 
 
 def check_replication_loop(case: CandidateSourceServer) -> SourceRuleExplanation | None:
