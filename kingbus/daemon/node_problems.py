@@ -15,7 +15,7 @@ from kingbus.daemon.configured.file_offers import FileOffers
 from kingbus.daemon.configured.initial import ConfiguredChannelCreator
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.start import OpenedNode
-from kingbus.relay.state.by_position import SecureTransport, get_secure_transport
+from kingbus.relay.state.source_variables import SecureTransport, get_secure_transport
 
 _READERS_NAMED_MAX: Final = 5
 

@@ -17,10 +17,10 @@ from kingbus.archive.node.loss_watch import ArchiveRecord
 from kingbus.base.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.cli.binlog.file_sources import DataDirectoryBinlogFiles
 from kingbus.cluster.storage.layout import ARCHIVE_RECORD_FILE
-from kingbus.relay.state.by_position import gtids_by_position
 from kingbus.relay.state.choice import decode_optional_gtid_set
 from kingbus.relay.state.guard_failures import Task
 from kingbus.relay.state.relay_state import RelayState
+from kingbus.relay.state.source_variables import gtids_by_position
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.installations import REPOSITORY
 from tests.support.raw_reader import RawReader

@@ -38,8 +38,8 @@ from kingbus.relay.log.newest import find_newest_transaction
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.replicas.connections import ReplicaStatus
 from kingbus.relay.state.accounts import ANY_HOST
-from kingbus.relay.state.by_position import get_tls_source
 from kingbus.relay.state.relay_state import RelayState
+from kingbus.relay.state.source_variables import get_tls_source
 
 SET_LISTENER_CONFIG_PATH: Final = "/internal/server"
 

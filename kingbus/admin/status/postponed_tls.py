@@ -1,5 +1,5 @@
 """Lets the listeners demand TLS, as the source does, once no reader needs clear text. See
-`relay.state.by_position`.
+`relay.state.source_variables`.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -12,9 +12,9 @@ from kingbus.admin.status import models
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import Command, SourceSettings
 from kingbus.cluster.node.raft_driver import RaftDriver
-from kingbus.relay.state.by_position import SECURE_TRANSPORT_KEY, SecureTransport, get_secure_transport
 from kingbus.relay.state.command import MIN_VERSION_FOR_ENCRYPTED_SESSIONS
 from kingbus.relay.state.relay_state import RelayState
+from kingbus.relay.state.source_variables import SECURE_TRANSPORT_KEY, SecureTransport, get_secure_transport
 
 _log = get_logger("admin")
 

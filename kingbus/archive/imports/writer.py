@@ -43,7 +43,7 @@ from kingbus.mysql.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.protocol.versions import server_flavor_of
 from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE, GTID_MODE
-from kingbus.relay.state.by_position import PRE_GTID_MODE_GTIDS_KEY, settings_for_next_connection
+from kingbus.relay.state.source_variables import PRE_GTID_MODE_GTIDS_KEY, settings_for_next_connection
 
 IMPORTED_FILES_EPOCH: Final = 1
 OTHER_ARCHIVE_HINT: Final = "name an empty directory or prefix with --to"

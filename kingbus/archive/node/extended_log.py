@@ -37,9 +37,9 @@ from kingbus.relay.log.served_rows import (
     ReadableBinlog,
     ReadOnlyChannelState,
 )
-from kingbus.relay.state.by_position import all_transactions_have_gtids
 from kingbus.relay.state.changes import VisibleEnd
 from kingbus.relay.state.gaps import missing_before
+from kingbus.relay.state.source_variables import all_transactions_have_gtids
 
 EVENT_BATCHES_PER_READ_MIN: Final = 2
 """The minimum number of event batches that `read_rows` lists if that many exist. The code that streams to a replica

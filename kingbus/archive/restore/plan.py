@@ -28,7 +28,7 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.protocol.versions import server_flavor_of
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE, GTID_MODE
 from kingbus.relay.state.backups import RegisteredBackup
-from kingbus.relay.state.by_position import all_transactions_have_gtids, settings_for_next_connection
+from kingbus.relay.state.source_variables import all_transactions_have_gtids, settings_for_next_connection
 
 RAFT_LOG_SIZE_OVERHEAD_FACTOR: Final = 1.2
 """The maximum factor by which a binlog file grows when it is stored in the Raft log. Each event gets a packet header

@@ -45,7 +45,6 @@ from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.monitor.safety import explain_no_automatic_failover, note_unsafe
 from kingbus.relay.source.reach.monitor import SOURCE_LACKS_TRANSACTIONS_REASON, SourceReachabilityMonitor
 from kingbus.relay.source.reach.outages import LeaderlessPeriodTracker
-from kingbus.relay.state.by_position import get_tls_source
 from kingbus.relay.state.choice import primary_evidence
 from kingbus.relay.state.failover_obstacles import (
     NO_GTIDS_OBSTACLE,
@@ -64,6 +63,7 @@ from kingbus.relay.state.instances import (
     list_former_sources_to_rejoin,
 )
 from kingbus.relay.state.promotion import PROMOTION_BEGUN, get_last_failover_time, get_unfinished_promotion
+from kingbus.relay.state.source_variables import get_tls_source
 
 TRACKED_GUARDS_MAX: Final = 32
 GUARD_REPORT_EXPIRY_SECONDS: Final = 5.0

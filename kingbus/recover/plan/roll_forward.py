@@ -25,8 +25,8 @@ from kingbus.mysql.binlog.mariadb_gtid import (
 from kingbus.recover.search.question import transactions
 from kingbus.relay.log.log_end import BinlogStopPosition
 from kingbus.relay.log.served_rows import ARCHIVED_BATCH_INDEX_BASE
-from kingbus.relay.state.by_position import gtids_by_position
 from kingbus.relay.state.gaps import gtids_purged_before_first_file
+from kingbus.relay.state.source_variables import gtids_by_position
 
 SKIPPED_GTIDS_LISTED_MAX: Final = 100
 """A recovery plan lists up to this many skipped transactions (`--without`) individually, each with its own stopping

@@ -65,8 +65,9 @@ from kingbus.relay.source.choice.inquiry import (
 from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.damage import SourceDamagedError
 from kingbus.relay.source.disk.watch import SourceDiskWatch
-from kingbus.relay.source.mode_change import FirstModeChooser
+from kingbus.relay.source.modes import FirstModeChooser
 from kingbus.relay.source.monitor.address import needs_close_polls
+from kingbus.relay.source.monitor.commits import AsyncCommitTracker
 from kingbus.relay.source.monitor.group_role import SwitchGroupMemberError
 from kingbus.relay.source.monitor.monitor import (
     PollIntervals,
@@ -75,8 +76,7 @@ from kingbus.relay.source.monitor.monitor import (
     build_divergence_problem,
 )
 from kingbus.relay.source.monitor.retention import find_short_retention_problem
-from kingbus.relay.source.monitor.stalls import AsyncCommitTracker
-from kingbus.relay.source.monitor.watch import SemiSyncPluginAddedError, record_commit_loss_risk_after_error
+from kingbus.relay.source.polling import SemiSyncPluginAddedError, record_commit_loss_risk_after_error
 from kingbus.relay.source.sessions import DumpRetryPlan, ReplicationSessionRunner, ServerNotUsableError
 from kingbus.relay.source.spare import PING_TIMEOUT_SECONDS, SpareSourceConnectionPool, yield_to_promotion
 from kingbus.relay.source.start_check import StartCheck

@@ -141,7 +141,7 @@ def explain_impossible_mode_change(state: RelayState, config: SourceConfig) -> s
 def defer_change_to_gtids(state: RelayState, config: SourceConfig) -> SourceConfig:
     """Return the configuration to store. If it changes the relay to GTIDs, it stays by position and notes the wish.
 
-    The receiver makes the change as soon as that is safe; see `relay.source.mode_change`.
+    The receiver makes the change as soon as that is safe; see `relay.source.modes`.
     """
     if not changes_replication_mode(state, config) or explain_impossible_mode_change(state, config):
         return config

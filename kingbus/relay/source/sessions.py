@@ -77,18 +77,14 @@ from kingbus.relay.source.choice.place.finder import LOST_FILE_ERRORS
 from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.choice.unshared import find_gtids_to_waive
 from kingbus.relay.source.damage import GTID_MODE_REFUSALS, UNREADABLE_EVENT_ERRORS, UnreadableEvent, locate_failure
-from kingbus.relay.source.mode_change import AWAITING_GTIDS_TEXT, ChangeToGtidsTask, FirstModeChooser
+from kingbus.relay.source.modes import AWAITING_GTIDS_TEXT, ChangeToGtidsTask, FirstModeChooser
 from kingbus.relay.source.monitor.address import ServerAddressPollState
+from kingbus.relay.source.monitor.commits import AsyncCommitTracker, HangTracker
 from kingbus.relay.source.monitor.group_role import GroupRoleFollower, build_group_role_variable
 from kingbus.relay.source.monitor.monitor import SourceMonitor
 from kingbus.relay.source.monitor.retention import RetentionMeasure, get_measure_of
 from kingbus.relay.source.monitor.safety import should_keep_semi_sync_settings
-from kingbus.relay.source.monitor.stalls import AsyncCommitTracker, HangTracker
-from kingbus.relay.source.monitor.watch import (
-    CommitSafetyRecorder,
-    SourceSettingsWatcher,
-    record_semi_sync_off_at_start,
-)
+from kingbus.relay.source.polling import CommitSafetyRecorder, SourceSettingsWatcher, record_semi_sync_off_at_start
 from kingbus.relay.source.session_plan import choose_start_binlog_file, defer_change_to_gtids, plan_replication_session
 from kingbus.relay.source.spare import SpareSourceConnectionPool
 from kingbus.relay.source.status import DumpProgress, ReplicationSessionSnapshot, SemiSyncAckPosition, derive_pull_facts
@@ -97,11 +93,6 @@ from kingbus.relay.source.stream.column_watch import ColumnWatch
 from kingbus.relay.source.stream.dated_stream import TimestampedIngestStream
 from kingbus.relay.source.stream.pipeline import ReplicationSessionEndedError
 from kingbus.relay.source.stream.pump import BinlogDumpReader
-from kingbus.relay.state.by_position import (
-    build_restored_variable,
-    inherit_secure_transport,
-    settings_for_next_connection,
-)
 from kingbus.relay.state.choice import (
     REASON_FAILOVER,
     REASON_NAMED_BY_OPERATOR,
@@ -112,6 +103,11 @@ from kingbus.relay.state.command import MIN_VERSION_FOR_ENCRYPTED_SESSIONS, MIN_
 from kingbus.relay.state.hosting import judge_source_hosting
 from kingbus.relay.state.places import find_next_range
 from kingbus.relay.state.promotion import get_unfinished_promotion
+from kingbus.relay.state.source_variables import (
+    build_restored_variable,
+    inherit_secure_transport,
+    settings_for_next_connection,
+)
 
 _log = log.get_logger("receiver")
 

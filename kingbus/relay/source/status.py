@@ -22,8 +22,7 @@ from kingbus.mysql.servers.semi_sync import (
 from kingbus.mysql.servers.server_info import SourcePollResult
 from kingbus.relay.retention.gate import PullFacts
 from kingbus.relay.source.choice.codes import SourceDecisionCode
-from kingbus.relay.source.monitor.safety import does_problem_block_commits
-from kingbus.relay.source.monitor.stalls import (
+from kingbus.relay.source.monitor.commits import (
     HungCommits,
     UnacknowledgedCommitIncrease,
     are_commits_stuck_on_semi_sync,
@@ -31,6 +30,7 @@ from kingbus.relay.source.monitor.stalls import (
     diagnose_waiting_commits,
     find_too_few_ack_replicas_problem,
 )
+from kingbus.relay.source.monitor.safety import does_problem_block_commits
 from kingbus.relay.state.promotion import PROMOTION_BEGUN, PROMOTION_CALLING_OFF, get_unfinished_promotion
 from kingbus.relay.state.reader_stops import describe_reader_stops, format_command_to_pass_stops
 

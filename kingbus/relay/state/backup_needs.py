@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.copies import Losses, select_needless_gtids
-from kingbus.relay.state.by_position import gtids_by_position
 from kingbus.relay.state.relay_state import RelayState
+from kingbus.relay.state.source_variables import gtids_by_position
 
 
 def build_needed_gtids_lister(state: RelayState, purged: GtidSet) -> Callable[[GtidSet], GtidSet]:

@@ -9,7 +9,7 @@ purged set consists of the GTIDs before the oldest stored file and of all later 
 bookkeeping, or were purged there and accepted as errant. They count as executed and purged from the file that is open
 at that moment, so the files still continue each other. As part of `accepted_lost_gtids`, no reader needs to have them.
 A relay that changes from positions to GTIDs also waives all that it has passed over; see
-`relay.source.mode_change`.
+`relay.source.modes`.
 """
 
 from collections.abc import Sequence

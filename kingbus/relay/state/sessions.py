@@ -16,7 +16,6 @@ from kingbus.base.pb.command_pb2 import (
 from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.mysql.binlog.mariadb_gtid import MYSQL, MariadbGtidPosition
 from kingbus.mysql.binlog.mariadb_order import format_out_of_order_domains
-from kingbus.relay.state.by_position import PRE_GTID_MODE_GTIDS_KEY, gtids_by_position
 from kingbus.relay.state.changes import CommandResult
 from kingbus.relay.state.choice import (
     REUSED_GTID_RECORDS_MAX,
@@ -28,6 +27,7 @@ from kingbus.relay.state.choice import (
 from kingbus.relay.state.contents import RelayStateData, copy_protobuf_message
 from kingbus.relay.state.gaps import select_waivable_gtids
 from kingbus.relay.state.places import find_reason_to_ignore_place
+from kingbus.relay.state.source_variables import PRE_GTID_MODE_GTIDS_KEY, gtids_by_position
 
 
 def apply_source_config(state: RelayStateData, changes: CommandResult, config: SourceConfig) -> str:

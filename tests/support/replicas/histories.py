@@ -22,9 +22,9 @@ from kingbus.base.pb.command_pb2 import (
 from kingbus.mysql.binlog.event_starts import Finding, SourceSight
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.header import EventHeader
-from kingbus.relay.source.mode_change import Mark, plan_change
-from kingbus.relay.state.by_position import settings_for_next_connection
+from kingbus.relay.source.modes import Mark, plan_change
 from kingbus.relay.state.places import build_place
+from kingbus.relay.state.source_variables import settings_for_next_connection
 from tests.support.relay_logs import GTID, QUERY, ROWS, XID, BinlogFile, Cutter, packets_of
 from tests.support.relay_node import RelayNode
 

@@ -10,8 +10,8 @@ from kingbus.relay.replicas.dump.early_offsets import explain_early_offset
 from kingbus.relay.replicas.dump.position_start import find_start_in_file
 from kingbus.relay.replicas.dump.request import DumpRequest, ReplicaAheadOfNodeError, refused
 from kingbus.relay.replicas.dump.start import DumpStartPosition
-from kingbus.relay.state.by_position import gtids_by_position
 from kingbus.relay.state.gaps import gtids_purged_before_first_file
+from kingbus.relay.state.source_variables import gtids_by_position
 
 
 def find_start_for_gtids(request: DumpRequest, said: GtidSet, state: ReadOnlyChannelState) -> DumpStartPosition:

@@ -23,8 +23,8 @@ from kingbus.relay.replicas.dump.position_start import (
 )
 from kingbus.relay.replicas.dump.request import DumpRefusedError, DumpRequest, ReplicaAheadOfNodeError
 from kingbus.relay.replicas.dump.start import DumpStartPosition, ReplicaAheadOfRelay, WaitForFirstFile
-from kingbus.relay.state.by_position import gtids_by_position
 from kingbus.relay.state.rising_names import MonotonicFileNames
+from kingbus.relay.state.source_variables import gtids_by_position
 
 
 @dataclass(frozen=True, slots=True)

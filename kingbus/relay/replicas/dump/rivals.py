@@ -22,7 +22,7 @@ from kingbus.relay.replicas.dump.file_heads import is_in_head, read_description
 from kingbus.relay.replicas.dump.namesakes import Namesake
 from kingbus.relay.replicas.dump.request import DumpRefusedError, LookAtSource, refused
 from kingbus.relay.replicas.dump.start import DumpStartPosition
-from kingbus.relay.state.by_position import gtids_by_position
+from kingbus.relay.state.source_variables import gtids_by_position
 
 
 async def find_second_meaning(

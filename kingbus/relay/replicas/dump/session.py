@@ -56,8 +56,8 @@ from kingbus.relay.replicas.dump.readers_log import ReadersLog
 from kingbus.relay.replicas.dump.request import DumpRefusedError, DumpRequest, refused
 from kingbus.relay.replicas.dump.same_server import would_skip_same_server_id_events
 from kingbus.relay.replicas.dump.start import DumpStartPosition, ReplicaAheadOfRelay, WaitForFirstFile
-from kingbus.relay.state.by_position import position_before_log
 from kingbus.relay.state.changes import VisibleEnd
+from kingbus.relay.state.source_variables import position_before_log
 
 PHASE_BYTES_MIN: Final = 8 << 20
 """Stored packets can be sent unchanged only if their MySQL sequence numbers are the ones that the replica expects.

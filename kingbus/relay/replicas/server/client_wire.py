@@ -18,7 +18,7 @@ from kingbus.relay.replicas.server.client_dump import RECEIVE_BUFFER_BYTES
 from kingbus.relay.replicas.server.context import ServerContext
 from kingbus.relay.replicas.wire.compressed_stream import CompressedStream
 from kingbus.relay.replicas.wire.streams import Stream
-from kingbus.relay.state.by_position import SECURE_TRANSPORT_KEY, SecureTransport
+from kingbus.relay.state.source_variables import SECURE_TRANSPORT_KEY, SecureTransport
 
 SERVER_VERSION_CHARACTERS_MAX = 60
 """The maximum length of the server version string in the MySQL handshake packet."""

@@ -46,9 +46,9 @@ from kingbus.relay.sql.binlog_events import open_binlog_events
 from kingbus.relay.sql.replica_status import ReplicaStatusValues
 from kingbus.relay.sql.session import BinlogEventPages, BinlogEventRow
 from kingbus.relay.sql.source_list import ReplicaFailoverNode
-from kingbus.relay.state.by_position import gtids_by_position
 from kingbus.relay.state.relay_state import RelayState
 from kingbus.relay.state.rising_names import MonotonicFileNames, UnchangedFileNames
+from kingbus.relay.state.source_variables import gtids_by_position
 
 FALLBACK_SERVER_VERSION = "8.4.0-kingbus"
 """The server version announced in the MySQL handshake until the source's version is known. MySQL replicas of all

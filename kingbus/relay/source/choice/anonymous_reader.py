@@ -16,8 +16,8 @@ from kingbus.mysql.servers.server_info import FILE_POSITION_MODE, SourceInfo
 from kingbus.relay.source.choice.anonymous_part import AnonymousPart, AnonymousPartFinder, ListedEvent
 from kingbus.relay.source.choice.dumps import ServerAccess
 from kingbus.relay.source.choice.inputs import RelaySourceState
-from kingbus.relay.state.by_position import gtids_by_position
 from kingbus.relay.state.rising_names import get_next_file_name
+from kingbus.relay.state.source_variables import gtids_by_position
 
 LISTING_SECONDS_MAX: Final = 10.0
 """After this long, the status shows how far the log has been listed."""

@@ -41,7 +41,7 @@ from kingbus.relay.source.disk.rule import (
     seconds_allowed,
 )
 from kingbus.relay.source.monitor.monitor import ReplicationConnectionState, SourceMonitor
-from kingbus.relay.source.monitor.watch import LIGHT_POLL_SECONDS, POLL_SECONDS
+from kingbus.relay.source.polling import LIGHT_POLL_SECONDS, POLL_SECONDS
 from kingbus.relay.state.choice import copy_with_next_revision, select_gtids_written_by
 from kingbus.relay.state.promotion import get_unfinished_promotion
 

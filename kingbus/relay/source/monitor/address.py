@@ -27,8 +27,8 @@ from kingbus.mysql.servers.group import candidate_source_addresses
 from kingbus.mysql.servers.server_info import SourceInfo, SourcePollResult
 from kingbus.relay.source.choice.flavors.server_sets import filter_gtids_originating_on_server
 from kingbus.relay.source.choice.inquiry import ServerExamination
+from kingbus.relay.source.monitor.commits import SEMI_SYNC_POLL_HISTORY_LENGTH
 from kingbus.relay.source.monitor.login_check import PRIVILEGE_CHECK_PAUSE_SECONDS, LoginRetryState
-from kingbus.relay.source.monitor.stalls import SEMI_SYNC_POLL_HISTORY_LENGTH
 from kingbus.relay.state.promotion import get_unfinished_promotion
 from kingbus.relay.state.relay_state import RelayState
 

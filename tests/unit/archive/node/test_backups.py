@@ -5,7 +5,7 @@ import pytest
 from kingbus.base.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.relay.state.backups import BACKUPS_MAX, RegisteredBackup
-from kingbus.relay.state.by_position import PRE_GTID_MODE_GTIDS_KEY
+from kingbus.relay.state.source_variables import PRE_GTID_MODE_GTIDS_KEY
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 

@@ -7,9 +7,10 @@ from dataclasses import replace
 import pytest
 
 from kingbus.mysql.protocol import programs
+from kingbus.relay.source import polling as watch
 from kingbus.relay.source.choice import inquiry
 from kingbus.relay.source.choice.inputs import SourceDecisionContext
-from kingbus.relay.source.monitor import group_role, watch
+from kingbus.relay.source.monitor import group_role
 from kingbus.relay.sql import system_variables
 from kingbus.relay.sql.source_list import ReplicaFailoverNode
 from tests.support.source import scripted_source

@@ -7,7 +7,7 @@ import trio
 from kingbus.base.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.mysql.servers.semi_sync import SemiSyncState
 from kingbus.mysql.servers.server_info import SourcePollResult
-from kingbus.relay.source.monitor.watch import (
+from kingbus.relay.source.polling import (
     CommitSafetyRecorder,
     record_commit_loss_risk_after_error,
     record_semi_sync_off_at_start,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.relay.source.monitor.stalls import AsyncCommitTracker
+from kingbus.relay.source.monitor.commits import AsyncCommitTracker
 
 
 @pytest.mark.parametrize(

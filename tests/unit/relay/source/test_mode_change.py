@@ -4,8 +4,8 @@ from uuid import UUID
 
 from kingbus.base.pb.command_pb2 import Command, ReceiverSession, SourceChoice, SourceConfig, SourceSettings
 from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.relay.source.mode_change import Mark, plan_change
-from kingbus.relay.state.by_position import gtids_by_position
+from kingbus.relay.source.modes import Mark, plan_change
+from kingbus.relay.state.source_variables import gtids_by_position
 from tests.support.relay_logs import Cutter, packets_of
 from tests.support.relay_node import RelayNode
 from tests.support.replicas.histories import Server, Transaction

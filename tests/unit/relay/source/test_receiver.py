@@ -24,10 +24,10 @@ from kingbus.mysql.protocol.constants import Capability
 from kingbus.mysql.servers.questions import SourceQueries
 from kingbus.relay.accounts.users import build_user_record, user_from_stored_record
 from kingbus.relay.replicas.dump.request import DumpRefusedError, DumpRequest
+from kingbus.relay.source import polling as source_watch
 from kingbus.relay.source.choice import candidates
 from kingbus.relay.source.choice.candidates import SourceCheckError
 from kingbus.relay.source.choice.inquiry import SourceLoginParameters
-from kingbus.relay.source.monitor import watch as source_watch
 from kingbus.relay.source.receiver import ReceiverTimings
 from kingbus.relay.sql.status_values import compute_status_variables
 from kingbus.relay.sql.system_variables import SYSTEM_VARIABLE_DEFINITIONS

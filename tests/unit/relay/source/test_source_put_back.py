@@ -6,8 +6,8 @@ import pytest
 
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.relay.replicas.dump.request import DumpRefusedError
+from kingbus.relay.source import polling as watch
 from kingbus.relay.source.choice.candidates import SourceCheckError
-from kingbus.relay.source.monitor import watch
 from tests.support.source.restored_source import ALL, OTHER, file_of, now_has, source_with
 from tests.support.source.scripted_source import DDL, PASSWORD, SOURCE_UUID, pulling
 

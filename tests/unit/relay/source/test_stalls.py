@@ -7,7 +7,7 @@ import pytest
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.semi_sync import SemiSyncState
 from kingbus.mysql.servers.server_info import SourcePollResult
-from kingbus.relay.source.monitor.stalls import (
+from kingbus.relay.source.monitor.commits import (
     SEMI_SYNC_POLL_HISTORY_LENGTH,
     detect_lost_acknowledgements,
     diagnose_waiting_commits,

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.base.pb.command_pb2 import ReceiverSession
-from kingbus.relay.state.by_position import SECURE_TRANSPORT_KEY, inherit_secure_transport
+from kingbus.relay.state.source_variables import SECURE_TRANSPORT_KEY, inherit_secure_transport
 
 
 @pytest.mark.parametrize(

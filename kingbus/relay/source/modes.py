@@ -10,7 +10,7 @@ with `gtid_mode=ON`. Whatever the relay then lacks of the mark, it has passed ov
 server logged before the relay's place, what was lost in a gap, and what precedes the relay's first file.
 
 The relay's last transaction must also have a GTID, which then stands for all earlier transactions and gaps; see
-`relay.state.by_position`. The reverse change is never allowed.
+`relay.state.source_variables`. The reverse change is never allowed.
 """
 
 from collections.abc import Awaitable, Callable

@@ -51,18 +51,18 @@ from kingbus.relay.source.choice.inquiry import SourceExaminer
 from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.monitor import safety
 from kingbus.relay.source.monitor.address import ServerAddressPollState, needs_close_polls
+from kingbus.relay.source.monitor.commits import are_commits_stuck_on_semi_sync
 from kingbus.relay.source.monitor.group_role import SwitchGroupMemberError, build_group_role_variable
 from kingbus.relay.source.monitor.retention import WatchedFile, choose_watched_file, get_measure_of
 from kingbus.relay.source.monitor.safety import FailoverCommitSafety
-from kingbus.relay.source.monitor.stalls import are_commits_stuck_on_semi_sync
 from kingbus.relay.source.status import (
     ReplicationSessionSnapshot,
     assess_semi_sync_guarantee,
     compute_relay_lag_seconds,
 )
-from kingbus.relay.state.by_position import inherit_secure_transport, settings_for_next_connection
 from kingbus.relay.state.gaps import has_older_transactions
 from kingbus.relay.state.instances import record_source_writable
+from kingbus.relay.state.source_variables import inherit_secure_transport, settings_for_next_connection
 
 POLL_SECONDS: Final = 1.0
 """The pause between checks for a new binlog file, and between close polls of the semi-sync and read-only state."""
