@@ -83,7 +83,7 @@ def _type(schema: Schema) -> str:
 
 def _subclasses(base: type[BaseModel]) -> Iterator[type[BaseModel]]:
     for model in base.__subclasses__():
-        if model.__module__.startswith("kingbus.admin"):
+        if model.__module__.startswith("kingbus."):
             yield model
         yield from _subclasses(model)
 

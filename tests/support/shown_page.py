@@ -22,6 +22,7 @@ from kingbus.admin.http.page import events, live, routes
 from kingbus.admin.journal.reader import JournalData
 from kingbus.admin.status.examiner import HealthCheckResult
 from kingbus.admin.status.history import HISTORY_SAMPLES_MAX, SAMPLE_INTERVAL_SECONDS, ThroughputAndLagSample
+from tests.support.admin.fakes import audit_words
 from tests.support.health.reports import Facts
 
 DAY = 86400
@@ -238,7 +239,7 @@ def busy_past(replica_lag: float = 0.0) -> Facts:
         event(1300, "purge", "binlog files before binlog.000412 were purged"),
     ]
     return {
-        "lately": events.merge_recent_events(audit, journal),
+        "lately": events.merge_recent_events(audit, journal, audit_words()),
         "failover_steps": [],
         "history": {"step_seconds": SAMPLE_INTERVAL_SECONDS, "samples": list(map(sample, range(HISTORY_SAMPLES_MAX)))},
         "logs": {"": {"oldest": "binlog.000412", "since": now - 6.6 * DAY, "files": 118}},

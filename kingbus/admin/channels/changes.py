@@ -94,6 +94,7 @@ class ChannelOperations:
         "/channels",
         role=AdminApiRole.ADMIN,
         summary="Add a replication channel for an additional source server",
+        audit_words="add/added a channel",
         description="An existing channel is left unchanged.",
         build_reply_method=list_channels,
     )
@@ -122,6 +123,7 @@ class ChannelOperations:
         "/channels/users",
         role=AdminApiRole.ADMIN,
         summary="Bind a user to a channel",
+        audit_words="bind/bound a user to a channel",
         description="The user can then read only that replication channel, even through the default channel's port. If "
         "`name` is empty, the user reads the channel of the port to which it connects.",
     )
@@ -158,6 +160,7 @@ class ChannelOperations:
         "/channels",
         role=AdminApiRole.ADMIN,
         summary="Remove a channel",
+        audit_words="remove/removed a channel",
         description="Removes the channel's source settings, binlog files, ports for replicas "
         "and bound users on all nodes. Refused while replicas are connected to the channel, "
         "unless `force` is true: then the replicas stop with an error.",

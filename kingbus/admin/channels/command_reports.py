@@ -54,6 +54,7 @@ class CommandReports:
         name="note_undo",
         role=AdminApiRole.OPERATE,
         summary="Record in the event journal that an undo was applied",
+        audit_words="report an undo",
     )
     async def note_undo(self, request: AppliedUndo) -> str:
         text = (
@@ -72,6 +73,7 @@ class CommandReports:
         name="note_semi_sync_off",
         role=AdminApiRole.OPERATE,
         summary="Record in the event journal that an operator has switched semi-sync off",
+        audit_words="report that semi-sync was switched off",
     )
     async def note_semi_sync_off(self, request: SemiSyncOff) -> str:
         address = self._address_of(request)

@@ -165,6 +165,7 @@ class ReplicaPortOperations:
         "/binlog/server/start",
         role=AdminApiRole.OPERATE,
         summary="Listen for replicas on this node",
+        audit_words="start/started accepting replicas on {node}",
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
     )
     async def start(self, request: StartServer, call: HttpRequestContext) -> str:
@@ -218,6 +219,7 @@ class ReplicaPortOperations:
         "/binlog/server/stop",
         role=AdminApiRole.OPERATE,
         summary="Stop accepting replicas on this node",
+        audit_words="stop/stopped accepting replicas on {node}",
         body_is_optional=True,
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
     )

@@ -249,6 +249,7 @@ class SourceOperations:
         START_SOURCE_PATH,
         role=AdminApiRole.OPERATE,
         summary="Pull from a source",
+        audit_words="start/started pulling from the source",
         description="The leader tests the login to the source server within 10 s, and then "
         "starts replicating from it. An empty body uses the saved source settings.",
         body_is_optional=True,
@@ -281,6 +282,7 @@ class SourceOperations:
         "/binlog/syncer/config",
         role=AdminApiRole.OPERATE,
         summary="Store a source without starting",
+        audit_words="store/stored the settings for the source",
         error_statuses=_SOURCE_ROUTE_ERROR_STATUSES,
         dials=_ADDRESS_FIELDS,
     )
@@ -296,6 +298,7 @@ class SourceOperations:
         name="change",
         role=AdminApiRole.OPERATE,
         summary="Change the saved source settings without starting replication",
+        audit_words="change/changed the settings for the source",
         description="Omitted settings keep their values. While replication from the source "
         "is running, only `semi_sync` can be changed.",
         error_statuses=_SOURCE_ROUTE_ERROR_STATUSES,
@@ -363,7 +366,14 @@ class SourceOperations:
         size = await self._receiver.candidates.query_max_binlog_size(config, password)
         return warn_if_reserve_size_too_small(self._node.cluster, self._relays.state.members, size or 0)
 
-    @LeaderRoute("PUT", STOP_SOURCE_PATH, role=AdminApiRole.OPERATE, summary="Stop pulling", body_is_optional=True)
+    @LeaderRoute(
+        "PUT",
+        STOP_SOURCE_PATH,
+        role=AdminApiRole.OPERATE,
+        summary="Stop pulling",
+        audit_words="stop/stopped pulling from the source",
+        body_is_optional=True,
+    )
     async def stop(self, request: schema.OfChannel) -> str:
         # The request contains only the replication channel's name, which the router has already used to select this
         # object.
@@ -415,6 +425,7 @@ class SourceOperations:
         "/binlog/syncer/failover",
         role=AdminApiRole.OPERATE,
         summary="Pull from another source server (fail over)",
+        audit_words="switch/switched the relay to another source",
         description="Reads the remaining transactions from the old source if it answers, pauses replication, and waits "
         "a few seconds for the new source to catch up. If their transactions match, the relay replicates from the new "
         "source. Otherwise nothing changes. A relay without GTIDs looks for its place in that server's binary log; "
@@ -460,6 +471,7 @@ class SourceOperations:
         "/binlog/syncer/accept-gap",
         role=AdminApiRole.OPERATE,
         summary="Resume replication without transactions that the source has purged",
+        audit_words="accept/accepted a gap of purged transactions",
         description="`gtid_set` must be exactly the transactions that the source has purged and the relay lacks, "
         "or errant transactions for which a new source is refused. "
         "Replicas that lack these transactions get an error instead of silently skipping them. A relay without GTIDs "
@@ -491,6 +503,7 @@ class SourceOperations:
         "/binlog/syncer/give-up",
         role=AdminApiRole.OPERATE,
         summary="Accept a new source that lacks transactions which the relay has",
+        audit_words="give/gave up transactions that the new source lacks",
         description="`gtid_set` must be exactly the transactions that the relay has and the new source lacks. Replicas "
         "that have applied these transactions keep them; other replicas never receive them.",
         error_statuses=_SOURCE_ROUTE_ERROR_STATUSES,
@@ -507,6 +520,7 @@ class SourceOperations:
         "/binlog/syncer/left-out",
         role=AdminApiRole.OPERATE,
         summary="Record the transactions that a point-in-time recovery skipped on a server",
+        audit_words="record/recorded which transactions a recovery left out",
         description="If the restored server later becomes the source, the relay continues "
         "without the skipped transactions.",
     )

@@ -90,6 +90,7 @@ class SourceStatus:
         CANDIDATES_PATH,
         role=AdminApiRole.OPERATE,
         summary="Compare the candidates for the next source",
+        audit_words="compare the candidates for the next source",
         description="The leader logs in to each configured source address with the replication account, and compares "
         "the server's transactions with the relay. Connected replicas are listed without a check. With `to`, only that "
         "address is checked; an unconfigured server that asks for the clear-text password also needs `send_password`. "

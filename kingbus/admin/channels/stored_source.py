@@ -131,6 +131,7 @@ class StoredSourceSettings:
         CHANGE_PASSWORD_PATH,
         role=AdminApiRole.OPERATE,
         summary="Change the password for the source",
+        audit_words="change/changed the password for the source",
         description="The leader first tests the new password on the current source. If the "
         "source refuses it, the saved password is kept. Replication is not interrupted, "
         "except that the relay connects again if `mysql_user` names another account.",

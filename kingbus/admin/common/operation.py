@@ -38,6 +38,8 @@ WRITE_ROUTE_ERROR_STATUSES: Final = (400, 404, 409, 503)
 """The HTTP statuses with which a route that changes something may fail."""
 _OPERATION_ATTRIBUTE_NAME: Final = "operation"
 
+type AuditWords = str | Callable[[Mapping[str, object]], str]
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueryParameter:
@@ -155,6 +157,11 @@ class Route(AdminOperation):
     """The lowest role that may use the route."""
     summary: str
     """The route's one-line description. A route without a summary is left out of `/openapi.json`."""
+    audit_words: AuditWords = ""
+    """How the status page words an audited request: "add/added a member", in which `{node}` stands for the node that
+    was asked. Without the past tense the request is bookkeeping, which is shown only if refused, since the journal
+    tells what it means for a database. A function chooses the words by the body.
+    """
     description: str = ""
     name: str = ""
     """The first part of the OpenAPI operation id. The default is the method's name."""

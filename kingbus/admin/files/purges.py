@@ -106,6 +106,7 @@ class PurgeOperations:
         PURGE_PATH,
         role=AdminApiRole.OPERATE,
         summary="Purge files on all members",
+        audit_words="purge/purged binlog files on all members",
         description="Purges the binlog files before the file `to`, or last written before the time `before`, but never "
         "the open one or a file that a connected replica is reading. The reply lists the remaining files.",
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
@@ -135,6 +136,7 @@ class PurgeOperations:
         "/replicas",
         role=AdminApiRole.OPERATE,
         summary="Stop keeping binlog files for a replica that will not reconnect",
+        audit_words="stop/stopped keeping binlog files for a replica",
         description="The cluster no longer keeps binlog files for this replica. If the "
         "replica connects again, it is tracked again.",
         retry_rule=LostReplyRetryRule(already_done_http_status=404),

@@ -174,6 +174,7 @@ class KeyRotationOperations:
         "/cluster/key/rotate",
         role=AdminApiRole.ADMIN,
         summary="Replace the cluster key",
+        audit_words="replace/replaced the cluster key",
         description="The secrets in the Raft log are re-encrypted with the new key. Nodes "
         "that are down receive the key when they return.",
         body_is_optional=True,
@@ -239,6 +240,7 @@ class KeyRotationOperations:
         "/cluster/ca/rotate",
         role=AdminApiRole.ADMIN,
         summary="Issue new TLS certificates for all cluster nodes",
+        audit_words="renew/renewed the certificates of all members",
         description="Rotates the cluster's certificate authority. Afterwards, nodes refuse "
         "each other's earlier certificates.",
         body_is_optional=True,
@@ -281,6 +283,7 @@ class KeyRotationOperations:
         name="issue_certificate",
         role=AdminApiRole.ADMIN,
         summary="Issue a certificate for a client",
+        audit_words="issue/issued a certificate for a client",
         description="The client keeps its private key and sends only the public key. The certificate satisfies an "
         "account's REQUIRE X509. At the admin API, it also replaces the password of the account with the same name, "
         "unless that account has such a requirement.",
@@ -309,6 +312,7 @@ class KeyRotationOperations:
         name="revoke_certificate",
         role=AdminApiRole.ADMIN,
         summary="Revoke the certificates of a client",
+        audit_words="revoke/revoked the certificates of a client",
         description="Revokes all certificates that the cluster has issued to this client "
         "name so far, and closes the connections that use them.",
         reply_data_type=list[models.ClientCertificateData],

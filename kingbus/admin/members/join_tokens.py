@@ -174,6 +174,7 @@ class JoinTokenOperations:
         _JOIN_TOKENS_PATH,
         role=AdminApiRole.ADMIN,
         summary="Create a token with which one node may join",
+        audit_words="create/created a join token",
         body_is_optional=True,
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
     )
@@ -220,6 +221,7 @@ class JoinTokenOperations:
         _JOIN_TOKENS_PATH,
         role=AdminApiRole.ADMIN,
         summary="Revoke a join token",
+        audit_words="revoke/revoked a join token",
         build_reply_method=list_tokens,
         retry_rule=LostReplyRetryRule(
             already_done_http_status=404,

@@ -92,6 +92,7 @@ class NodeOperations:
         "/config/reload",
         role=AdminApiRole.OPERATE,
         summary="Read this node's password files again",
+        audit_words="reload/reloaded the password files of {node}",
         description="The reply lists a warning for each password in the files that does not take effect.",
         error_statuses=(400,),
     )

@@ -238,6 +238,7 @@ class UserOperations:
         "/users",
         role=AdminApiRole.ADMIN,
         summary="Create a user for API, command line and SQL",
+        audit_words="create/created a user",
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
         dials=(),
     )
@@ -266,6 +267,7 @@ class UserOperations:
         name="change_user",
         role=AdminApiRole.ADMIN,
         summary="Change a user's role, password, tables or account at the source",
+        audit_words="change/changed a user",
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
         dials=(),
     )
@@ -322,7 +324,12 @@ class UserOperations:
         return reply
 
     @Route(
-        "DELETE", "/users", role=AdminApiRole.ADMIN, summary="Drop a user", error_statuses=WRITE_ROUTE_ERROR_STATUSES
+        "DELETE",
+        "/users",
+        role=AdminApiRole.ADMIN,
+        summary="Drop a user",
+        audit_words="drop/dropped a user",
+        error_statuses=WRITE_ROUTE_ERROR_STATUSES,
     )
     async def drop(self, request: models.NameUser) -> list[models.UserData]:
         """Drop a user; returns the remaining users."""

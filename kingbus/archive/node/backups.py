@@ -114,6 +114,7 @@ class BackupOperations:
         "/backups",
         role=AdminApiRole.OPERATE,
         summary="Register a backup",
+        audit_words="register/registered a backup",
         description="The archive then keeps every binlog file that is needed to roll the "
         "backup forward. A registered backup of the same name is replaced.",
         build_reply_method=_list_backups_with_warning,
@@ -151,6 +152,7 @@ class BackupOperations:
         "/backups",
         role=AdminApiRole.OPERATE,
         summary="Forget a backup",
+        audit_words="remove/removed a backup from the list",
         build_reply_method=list_backups,
         retry_rule=LostReplyRetryRule(
             already_done_http_status=404,

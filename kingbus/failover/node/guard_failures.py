@@ -56,6 +56,7 @@ class GuardFailureOperations:
         name="note_guard_failure",
         role=AdminApiRole.OPERATE,
         summary="Record what a guard has failed to do at a server, or that it is done",
+        audit_words="report how a task of a guard has ended",
     )
     async def note_failure(self, request: GuardOutcome) -> str:
         def change(choice: SourceChoice) -> None:
@@ -80,6 +81,7 @@ class GuardFailureOperations:
         name="note_guard_hook",
         role=AdminApiRole.OPERATE,
         summary="Record whether a guard has a hook",
+        audit_words="report whether a guard has a hook",
     )
     async def note_hook(self, request: GuardHook) -> str:
         return await self._update(
@@ -92,6 +94,7 @@ class GuardFailureOperations:
         name="clear_guard_failures",
         role=AdminApiRole.OPERATE,
         summary="Stop reporting what the guards have failed to do",
+        audit_words="clear/cleared the failures of the guards",
         description="A failure that happens again is reported again.",
         body_is_optional=True,
     )

@@ -257,6 +257,7 @@ class GuardOperations:
         name="expect_guard",
         role=AdminApiRole.OPERATE,
         summary="Record whether a guard should be running, and the source's scheduled events",
+        audit_words="register a guard",
     )
     async def expect(self, request: ExpectGuard) -> str:
         def change(choice: SourceChoice) -> None:
@@ -276,6 +277,7 @@ class GuardOperations:
         name="note_unsafe",
         role=AdminApiRole.OPERATE,
         summary="Record that the source may acknowledge commits that the relay has not received",
+        audit_words="report that commits are not safe",
         description="Automatic failover is suspended until the relay has verified that "
         "semi-sync protects all commits again.",
     )

@@ -2,7 +2,7 @@
 tracks for failover.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, fields, replace
 from typing import Annotated, Any, Final
@@ -22,6 +22,7 @@ from kingbus.admin.channels.stored_source import (
     require_chosen_source,
 )
 from kingbus.admin.common.operation import ForwardedLeaderOperation, LeaderRoute, LostReplyRetryRule
+from kingbus.admin.health.summary import format_duration_rounded_down
 from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
 from kingbus.base.pb.command_pb2 import Command, ServerRecord, SourceChoice, SourceConfig
 from kingbus.base.texts import (
@@ -89,6 +90,26 @@ class FilteredReplica(NameServer):
     user: Annotated[str, Field(min_length=1)]
 
 
+def _word_maintenance(body: Mapping[str, object]) -> str:
+    match body:
+        case {"seconds": 0}:
+            return "end/ended the pause of automatic failover"
+        case {"seconds": int(seconds)} if 0 < seconds < 1 << 32:
+            return f"pause/paused automatic failover for {format_duration_rounded_down(seconds)}"
+    return "pause/paused automatic failover"
+
+
+def _word_edit(body: Mapping[str, object]) -> str:
+    match body:
+        case {"priority": int(priority)}:
+            return f"give/gave a server the priority {priority}"
+        case {"role": "seeding"}:
+            return "begin/began to copy the data to a server"
+        case {"role": "replica", "may_promote": bool()} if "if_role" not in body:
+            return "add/added a replica"
+    return "change the record of a server"
+
+
 @dataclass(eq=False, kw_only=True)
 class DatabaseServerOperations:
     """The admin operations that list, edit and compare the database servers (source and replicas) that are recorded for
@@ -141,6 +162,7 @@ class DatabaseServerOperations:
         name="edit_instance",
         role=AdminApiRole.OPERATE,
         summary="Register a database server for failover, or change its record",
+        audit_words=_word_edit,
         description="From then on, the leader logs in to this server with the replication account. Guards log in to it "
         "only after an administrator has approved the address.",
         dials=("address",),
@@ -187,6 +209,7 @@ class DatabaseServerOperations:
         name="approve_instance",
         role=AdminApiRole.ADMIN,
         summary="Allow guards to log in to a database server's address",
+        audit_words="allow/allowed the guards to log in to a server",
         description="Any server that answers at the address can obtain the guard's "
         "password, unless the guard verifies TLS certificates.",
     )
@@ -234,6 +257,7 @@ class DatabaseServerOperations:
         "/binlog/syncer/rejoined",
         role=AdminApiRole.OPERATE,
         summary="Record that a former source is a replica again",
+        audit_words="report that an old source has rejoined",
     )
     async def note_rejoined(self, request: models.NameServer) -> str:
         identity = request.server_uuid.lower()
@@ -248,6 +272,7 @@ class DatabaseServerOperations:
         "/binlog/syncer/maintenance",
         role=AdminApiRole.OPERATE,
         summary="Suspend automatic failover and repairs for a maintenance period",
+        audit_words=_word_maintenance,
         description="Returns the time at which the maintenance period ends.",
     )
     async def maintain(self, request: Maintenance) -> str:
@@ -336,7 +361,11 @@ class DatabaseServerOperations:
         return found
 
     @LeaderRoute(
-        "DELETE", CANDIDATES_PATH, role=AdminApiRole.OPERATE, summary="Stop asking a candidate or a former source"
+        "DELETE",
+        CANDIDATES_PATH,
+        role=AdminApiRole.OPERATE,
+        summary="Stop asking a candidate or a former source",
+        audit_words="remove/removed a server from the candidates",
     )
     async def forget_candidate(self, request: models.ForgetCandidate) -> str:
         """Remove an address from the servers that may become the replication source. If the server was the source
@@ -364,6 +393,7 @@ class DatabaseServerOperations:
         INSTANCES_PATH,
         role=AdminApiRole.OPERATE,
         summary="Forget an instance",
+        audit_words="remove/removed a database server from the list",
         retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
     async def remove_instance(self, request: models.NameInstance) -> str:

@@ -68,6 +68,7 @@ class PromotionOperations:
         name="begin_promotion",
         role=AdminApiRole.OPERATE,
         summary="Begin a promotion",
+        audit_words="begin a promotion",
         description="Refused if the current source is no longer the server named in `replaces`, or if another replica "
         "is being promoted. An unfinished promotion of the same replica is returned instead of a new one.",
         reply_data_type=PromotionData,
@@ -111,6 +112,7 @@ class PromotionOperations:
         name="advance_promotion",
         role=AdminApiRole.OPERATE,
         summary="Record a step of a promotion",
+        audit_words="continue a promotion",
         description="Once a promotion is `switched`, meaning that the relay replicates from "
         "the new source, it can no longer be called off.",
         reply_data_type=PromotionData,
@@ -149,6 +151,7 @@ class PromotionOperations:
         name="note_rewound",
         role=AdminApiRole.OPERATE,
         summary="Record in the event journal that transactions were undone on a former source",
+        audit_words="report a rewind",
     )
     async def note_rewound(self, request: models.Rewound) -> str:
         self.evidence.remember_undo_report(request)
@@ -159,6 +162,7 @@ class PromotionOperations:
         "/binlog/syncer/incident",
         role=AdminApiRole.OPERATE,
         summary="Stop reporting the source's last INCIDENT event",
+        audit_words="clear/cleared the warning about an INCIDENT event",
         body_is_optional=True,
     )
     async def clear_incident(self, request: schema.OfChannel) -> str:

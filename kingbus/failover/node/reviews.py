@@ -141,6 +141,7 @@ class ReviewOperations:
         name="store_review",
         role=AdminApiRole.OPERATE,
         summary="Record how the source differs from what the applications had",
+        audit_words="record/recorded the review of the source",
         description="Refused if the source or the record has changed since `revision` was read.",
     )
     async def store(self, request: StoreReview) -> str:
@@ -169,6 +170,7 @@ class ReviewOperations:
         name="accept_leftover",
         role=AdminApiRole.OPERATE,
         summary="Accept something that a promotion has left undone",
+        audit_words="accept/accepted what a promotion left undone",
     )
     async def accept(self, request: AcceptLeftover) -> str:
         if self._records.is_source_chosen:

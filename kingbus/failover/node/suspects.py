@@ -204,6 +204,7 @@ class PossibleRowLossOperations:
         name="note_sighting",
         role=AdminApiRole.OPERATE,
         summary="Report a database server's start time, flush settings and replication filters",
+        audit_words="report the settings of a server",
         description="If the report shows that the server may have lost rows, the leader "
         "marks it as suspect, which blocks its promotion.",
         reply_data_type=SightingData,
@@ -219,6 +220,7 @@ class PossibleRowLossOperations:
         name="record_verification",
         role=AdminApiRole.OPERATE,
         summary="Record the result of comparing the rows of two database servers",
+        audit_words="compare/compared the rows of two servers",
         description="Returns a sentence for the operator about what the comparison changed in the servers' records.",
     )
     async def note_verification(self, request: RecordVerification) -> str:
@@ -248,6 +250,7 @@ class PossibleRowLossOperations:
         "/binlog/syncer/reseeded",
         role=AdminApiRole.OPERATE,
         summary="Clear the mark that a database server may have lost rows",
+        audit_words="declare/declared the rows of a suspect server complete",
         description="The relay does not check that the server really has all rows; use "
         "`kingbus instance verify HOST:PORT --as USER` for that.",
         retry_rule=LostReplyRetryRule(already_done_http_status=404),

@@ -223,6 +223,7 @@ class RecoveryUserStore:
         RECOVERIES_PATH,
         role=AdminApiRole.OPERATE,
         summary="Remove a recovery",
+        audit_words="remove/removed a recovery",
         description="The temporary user of the point-in-time recovery is dropped, and its connections are closed.",
         retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
@@ -294,6 +295,7 @@ class RecoveryOperations:
         RECOVERIES_PATH,
         role=AdminApiRole.OPERATE,
         summary="Let a restored server replicate up to a chosen transaction or time",
+        audit_words="start/started the recovery of a restored server",
         description="Creates a replication user that sees the binary log as it was right "
         "before or after a transaction, or at a given time. The user receives only complete "
         "transactions, and never any later ones. The password is shown only once.",

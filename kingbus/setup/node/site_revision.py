@@ -58,6 +58,7 @@ class SiteRevisionOperations:
         "/site",
         role=AdminApiRole.ADMIN,
         summary="Record a revision of the site's folder",
+        audit_words="record/recorded a revision of the site's folder",
         description="Refused with 409 unless the recorded revision is 0, `based_on` or `revision`.",
     )
     async def record_site_revision(self, request: RecordSite) -> str:

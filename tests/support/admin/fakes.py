@@ -3,6 +3,7 @@
 Two of them joined by `FakeTransport` stand for a leader and a follower.
 """
 
+import functools
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -12,6 +13,7 @@ import trio
 
 from kingbus.admin.api.errors import ConflictError, UnavailableError
 from kingbus.admin.channels.source import SourceOperations
+from kingbus.admin.http.page.events import collect_audit_words
 from kingbus.admin.keys.announcements import KeyAndCertificateAnnouncer
 from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.service.operations import AdminOperationRegistry, NodeServices
@@ -810,3 +812,9 @@ class Pair:
         self.transport.status[node.id] = operations.cluster_status.handle_status_request
         self.transport.reach[node.id] = operations.reach.handle_probe_request
         return Member1(node, receiver, listener, operations, purger, channel, announcements)
+
+
+@functools.cache
+def audit_words():
+    """How the status page words each audited action."""
+    return collect_audit_words(Pair().n1.operations)

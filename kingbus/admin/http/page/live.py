@@ -64,6 +64,7 @@ class StatusPageDataCache:
 
     def __init__(self, operations: AdminOperationRegistry) -> None:
         self._operations = operations
+        self._audit_words = events.collect_audit_words(operations)
         self._asking = trio.Lock()
         self._made = b""
         self._good_until = float("-inf")
@@ -104,7 +105,7 @@ class StatusPageDataCache:
         names = operations.channels.list_channel_names()
         audit, journal = (operations.audit.last(), operations.journal.events())
         return {
-            "lately": events.merge_recent_events(audit, journal[-events.STATUS_PAGE_EVENTS_MAX :]),
+            "lately": events.merge_recent_events(audit, journal[-events.STATUS_PAGE_EVENTS_MAX :], self._audit_words),
             "failover_steps": events.failover_steps(journal),
             "history": {"step_seconds": SAMPLE_INTERVAL_SECONDS, "samples": samples},
             "logs": {name: reach.local_binlog_file_range(operations.channel(name)) for name in names},

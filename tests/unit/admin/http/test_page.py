@@ -8,14 +8,14 @@ import trio
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.common.audit import AuditData
 from kingbus.admin.health.verdict import ClusterHealthVerdict
-from kingbus.admin.http.page import events, live, sentences
+from kingbus.admin.http.page import events, live
 from kingbus.admin.http.page.headline import build_headline
 from kingbus.admin.http.page.live import StatusPageDataCache
 from kingbus.admin.journal.reader import JournalData
 from kingbus.admin.status import examiner
 from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT
 from tests.support.admin.api_client import Browser
-from tests.support.admin.fakes import Pair
+from tests.support.admin.fakes import Pair, audit_words
 from tests.support.health.replicas import attached
 
 
@@ -98,32 +98,36 @@ CHANGE = AuditData(
     ],
 )
 def test_status_page_renders_an_audit_log_entry_as_a_readable_sentence(line, sentence):
-    (event,) = events.merge_recent_events([CHANGE.model_copy(update=line)], [])
+    (event,) = recent_events([CHANGE.model_copy(update=line)], [])
     assert event["text"] == sentence
+
+
+def recent_events(audit, journal):
+    return events.merge_recent_events(audit, journal, audit_words())
 
 
 def test_every_audited_route_has_a_description():
     rules = Browser(Pair().n1)._app._rules
     audited = {f"{rule.method} {rule.path}" for rule in rules if rule.is_audited}
-    assert audited <= sentences.CHANGES.keys() | sentences.BOOKKEEPING.keys()
+    assert audited <= {action for action, words in audit_words().items() if words}
 
 
 def test_status_page_merges_audit_and_journal_entries_newest_first():
     """The newest first."""
     event = JournalData(id=1, time="2026-01-01T00:00:02Z", kind="member", subject="n1", state="up", text="n1 is up")
     refused = CHANGE.model_copy(update={"time": "2026-01-01T00:00:03Z", "done": False})
-    kinds = [each["kind"] for each in events.merge_recent_events([CHANGE, refused], [event])]
+    kinds = [each["kind"] for each in recent_events([CHANGE, refused], [event])]
     assert kinds == ["refusal", "member", "change"]
     over = event.model_copy(update={"state": "over", "text": "n1: the disk is full"})
-    assert events.merge_recent_events([], [over])[0]["text"] == "resolved: n1: the disk is full"
-    assert len(events.merge_recent_events([CHANGE] * 99, [event])) == events.STATUS_PAGE_EVENTS_MAX
+    assert recent_events([], [over])[0]["text"] == "resolved: n1: the disk is full"
+    assert len(recent_events([CHANGE] * 99, [event])) == events.STATUS_PAGE_EVENTS_MAX
 
 
 def test_status_page_hides_routine_monitoring_requests_unless_they_were_refused():
     sighting = CHANGE.model_copy(update={"action": "PUT /instances/sighting"})
     refused = sighting.model_copy(update={"done": False})
     record = CHANGE.model_copy(update={"action": "PUT /instances", "body": {"started": 7}})
-    told = events.merge_recent_events([sighting, record, refused, CHANGE], [])
+    told = recent_events([sighting, record, refused, CHANGE], [])
     assert [each["kind"] for each in told] == ["change", "refusal"]
 
 
