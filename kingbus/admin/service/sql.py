@@ -7,7 +7,7 @@ MySQL error, or else error 1105. Passwords are hashed before they leave this nod
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, replace
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
@@ -55,7 +55,7 @@ from kingbus.relay.accounts.users import (
     build_user_record,
     matches_stored_password,
 )
-from kingbus.relay.replicas.server.served_properties import ReceiverStatus
+from kingbus.relay.source.status import ReceiverStatus
 from kingbus.relay.sql.admin_statements import AccountSpecification, UserStatement, UserStatementKind
 from kingbus.relay.sql.administration import ExecutingUser, SourceSettingsChange, SqlWarningNote
 from kingbus.relay.state.accounts import ANY_HOST, account_key, get_user_account_key
@@ -76,14 +76,6 @@ SQL_WARNING_NOTES_MAX: Final = 64
 """The maximum number of notes that one statement leaves for SHOW WARNINGS. It equals the default of `max_error_count`
 before MySQL 8.0.
 """
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _LeaderReceiverStatus:
-    status: str
-    error: str
-    address: str
-    seconds_behind_source: int | None
 
 
 class AdminSqlStatementExecutor:
@@ -147,7 +139,7 @@ class AdminSqlStatementExecutor:
             status = await self._operations().sources.receiver(self._channel, wait=False)
         except KingbusError:
             return self._receiver()
-        return _LeaderReceiverStatus(
+        return ReceiverStatus(
             status=status["status"],
             error=status["error"],
             address=status["current_addr"] or "",

@@ -17,8 +17,8 @@ from kingbus.archive.store import Store
 from kingbus.archive.stores.hangs import HangWatch, WatchedStore
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
-from kingbus.relay.retention.protocols import MemberRpcClient
 from kingbus.transport.errors import PeerUnreachableError
+from kingbus.transport.transport import Transport
 
 ARCHIVE_READS_RPC_METHOD: Final = "archive-reads"
 RPC_TIMEOUT_SECONDS_MAX: Final = 5.0
@@ -64,7 +64,7 @@ class ArchiveReaderTracker:
 
     store: ReadTrackingStore
     dumped: Callable[[], Iterable[str]]
-    transport: MemberRpcClient
+    transport: Transport
     others: Callable[[], Sequence[int]]
     _answered_at: dict[int, float] = field(default_factory=dict, init=False)
 

@@ -36,9 +36,9 @@ from kingbus.mysql.servers.server_info import SourceInfo
 from kingbus.mysql.servers.wire.commands import build_dump_from_file_start
 from kingbus.relay.log.served_batch import DecodedEventBatch, extract_event_bytes
 from kingbus.relay.retention.gate import PAUSE_SECONDS_MAX
-from kingbus.relay.retention.protocols import MemberRpcClient
 from kingbus.relay.source.choice.dumps import build_resume_point
 from kingbus.relay.source.choice.inquiry import SourceLoginParameters, generate_temporary_server_id
+from kingbus.transport.transport import Transport
 
 OWED_FILES_RPC_METHOD: Final = "archive-owed"
 ASK_PAUSE_SECONDS: Final = 10.0
@@ -163,7 +163,7 @@ class Refetcher:
     memory: ArchiveMemory
     runner: ThreadRunner
     log_in: Callable[[SourceLoginParameters], Awaitable[tuple[SourceConnection, SourceInfo]]]
-    transport: MemberRpcClient
+    transport: Transport
     others: Callable[[], Sequence[int]]
     _given_up: set[int] = field(default_factory=set, init=False)
     _asked_at: float = field(default=-math.inf, init=False)

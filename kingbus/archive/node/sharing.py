@@ -18,7 +18,7 @@ from kingbus.archive.node.archiver import Archiver
 from kingbus.archive.node.holdings import NO_END, Holdings, pack_ordinals, unpack_ordinals
 from kingbus.archive.node.keep_policy import RetentionLimits
 from kingbus.base.errors import KingbusError
-from kingbus.relay.retention.protocols import MemberRpcClient
+from kingbus.transport.transport import Transport
 
 HOLDINGS_RPC_METHOD: Final = "archive-holdings"
 READ_ANEW: Final = b"anew"
@@ -40,7 +40,7 @@ class SharingCheck:
 
     archiver: Archiver
     keep: RetentionLimits
-    transport: MemberRpcClient
+    transport: Transport
     others: Callable[[], Collection[int]]
     connected: Callable[[], Collection[int]]
 

@@ -50,9 +50,9 @@ from kingbus.mysql.servers.server_info import SourceInfo
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.replicas.server.context import BinlogDumpRunner
 from kingbus.relay.replicas.server.served_properties import ClientVisibleProperties
-from kingbus.relay.retention.protocols import MemberRpcClient
 from kingbus.relay.retention.replica_needs import ARCHIVER_PSEUDO_REPLICA_NAME
 from kingbus.relay.source.choice.inquiry import SourceLoginParameters
+from kingbus.transport.transport import Transport
 
 ARCHIVE_UPLOAD_THREAD_COUNT = 3
 """The number of threads that upload to the binlog archive: one each for completed files, the file that is still
@@ -124,7 +124,7 @@ class ArchiveComponents:
         *,
         relay: ChannelBinlogReader,
         view: ClusterView,
-        transport: MemberRpcClient,
+        transport: Transport,
         quiet_at: Callable[[], float | None],
         dumped: Callable[[], Iterable[str]],
         proven_time: Callable[[], float],

@@ -10,15 +10,16 @@ transaction that is later discarded. This module must not depend on who reads, o
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
 import trio
 
 from kingbus.base import metrics
-from kingbus.base.pb.record_pb2 import BatchRow, FileRow
+from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.cluster.storage.errors import CorruptRecordError
-from kingbus.cluster.storage.stored_entry import EntryFileLocation
+from kingbus.cluster.storage.log import RaftLogStore
+from kingbus.cluster.storage.state_store import StateStore
 from kingbus.raft.errors import CompactedError
 from kingbus.raft.types import Entry
 from kingbus.relay.log.event_forms import EventFormSightings
@@ -40,7 +41,7 @@ from kingbus.relay.log.served_rows import (
     SnapshotInstallingError,
     clip_batch_to_visible_end,
 )
-from kingbus.relay.log.spans.reading import EntryGroupReader, SpanEntryReader, SpanMetadataStore
+from kingbus.relay.log.spans.reading import EntryGroupReader
 from kingbus.relay.log.spans.runs import LogIndexAndBatchRow, merge_small_entry_metadata
 from kingbus.relay.log.stored_packets import SegmentFilePackets
 from kingbus.relay.state.changes import VisibleEnd
@@ -55,29 +56,6 @@ Fewer entries are still in the memory cache, so merging would gain nothing.
 REPAIR_POLL_SECONDS = 0.25
 
 
-class BatchMetadataStore(SpanMetadataStore, Protocol):
-    """The database methods that return the metadata of batches of binlog events. Calls may be slow."""
-
-    def find_batch_row_at_or_before(self, channel: int, index: int) -> tuple[int, BatchRow] | None: ...
-
-
-class RaftEntryReader(SpanEntryReader, Protocol):
-    """The methods for reading the Raft log entries that hold binlog events. `cached` returns entries only if they are
-    in memory, and `read` may block on the disk.
-    """
-
-    def cached(self, lo: int, hi: int, max_size: int) -> list[Entry] | None: ...
-    def read(self, lo: int, hi: int, max_bytes: int) -> list[Entry]: ...
-
-
-class EntryFileLocator(Protocol):
-    """The part of the Raft log store that locates an entry's MySQL packets on disk, so that they can be sent without
-    being read.
-    """
-
-    def stored(self, index: int) -> EntryFileLocation | None: ...
-
-
 class ChannelBinlogReader:
     """Lets replica connections, searches and exports read the committed binlog events of one replication channel on
     this node. Use it only on the event loop.
@@ -86,11 +64,11 @@ class ChannelBinlogReader:
     def __init__(
         self,
         *,
-        database: BatchMetadataStore,
-        log: RaftEntryReader,
+        database: StateStore,
+        log: RaftLogStore,
         runner: ThreadRunner,
         state: RelayState,
-        files: EntryFileLocator | None = None,
+        files: RaftLogStore | None = None,
     ) -> None:
         """Set up read access to one replication channel's binlog. `files` locates events on disk so that they can be
         sent to a socket directly; without it, events are always read into memory first.

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import accumulate
-from typing import Final, Protocol
+from typing import Final
 
 import trio
 
@@ -20,6 +20,8 @@ from kingbus.base.log import get_logger
 from kingbus.base.pb.record_pb2 import BatchRow, FileRow, Span
 from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.cluster.storage.errors import CorruptRecordError, FatalStorageError, StorageError
+from kingbus.cluster.storage.log import RaftLogStore
+from kingbus.cluster.storage.state_store import StateStore
 from kingbus.raft.errors import CompactedError, UnavailableError
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.log.contents import BinlogContentSummary, summarize_batch_contents
@@ -27,7 +29,7 @@ from kingbus.relay.log.event_forms import EventFormSightings
 from kingbus.relay.log.served_batch import DecodedEventBatch
 from kingbus.relay.log.served_rows import ReadOnlyChannelState
 from kingbus.relay.log.spans.layout import SpanPacketLayout
-from kingbus.relay.log.spans.reading import EntryGroupReader, SpanEntryReader, SpanMetadataStore
+from kingbus.relay.log.spans.reading import EntryGroupReader
 from kingbus.relay.log.spans.runs import (
     LogIndexAndBatchRow,
     can_entry_group_grow,
@@ -60,24 +62,6 @@ anyway.
 """
 
 _log = get_logger("replication")
-
-
-class EntryGroupSummaryStore(SpanMetadataStore, Protocol):
-    """The database methods for storing summaries of groups of Raft log entries (spans). A summary lets a binlog reader
-    fetch or skip a whole group at once.
-    """
-
-    def write_entry_group_summaries(
-        self, channel: int, spans: Sequence[tuple[Span, bytes]], *, replaces: int
-    ) -> None: ...
-
-
-class EntryGroupLogReader(SpanEntryReader, Protocol):
-    """The methods of the Raft log store that are needed to read a group of log entries, and to encrypt the list of
-    tables and statements in their binlog events before it is stored.
-    """
-
-    def encrypt_span_summary(self, data: bytes) -> bytes: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -127,8 +111,8 @@ class EntryGroupSummaryBuilder:
         self,
         channels: Mapping[int, ChannelBinlogReader],
         *,
-        database: EntryGroupSummaryStore,
-        log: EntryGroupLogReader,
+        database: StateStore,
+        log: RaftLogStore,
         may_write: Callable[[], bool],
     ) -> None:
         self._channels = channels

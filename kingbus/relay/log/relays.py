@@ -13,21 +13,21 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
-from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 import trio
 
 from kingbus.base.errors import REPLACE_MEMBER_ADVICE, KingbusError
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import Channel, Command
-from kingbus.base.pb.record_pb2 import BatchRow, FileRow, Members
+from kingbus.base.pb.record_pb2 import Members
 from kingbus.base.pb.record_pb2 import RelayState as StateRecord
 from kingbus.base.tasks import BroadcastNotification
 from kingbus.cluster.node.machine import CommittedEntryBatch, ThreadRunner
-from kingbus.cluster.storage.state_store import StateDatabaseWrite
+from kingbus.cluster.storage.log import RaftLogStore
+from kingbus.cluster.storage.state_store import StateStore
 from kingbus.raft.types import Entry, EntryType
-from kingbus.relay.log.channel_log import BatchMetadataStore, ChannelBinlogReader, EntryFileLocator, RaftEntryReader
+from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.log.pending_write import PendingDatabaseChanges
 from kingbus.relay.log.served_batch import DecodedEventBatch
 from kingbus.relay.log.served_rows import SHARED_BYTES, SharedBatchCache
@@ -106,29 +106,6 @@ class RelayStateLoadError(KingbusError):
     hint = REPLACE_MEMBER_ADVICE
 
 
-class RelayStateDatabase(BatchMetadataStore, Protocol):
-    """The methods of the node's state database (`StateStore`) that are needed to load the relay state at startup, and
-    to store the results of applying Raft log entries.
-    """
-
-    @property
-    def path(self) -> Path: ...
-    def write(self, changes: StateDatabaseWrite) -> None: ...
-    def buffer_batch_row(self, channel: int, index: int, term: int, row: BatchRow) -> None: ...
-    def write_buffered_rows(self) -> None: ...
-    def applied(self) -> int: ...
-    def checkpoint(self, channel: int = 0) -> StateRecord | None: ...
-    def file_rows(self, channel: int) -> list[FileRow]: ...
-    def list_non_default_channel_numbers(self) -> list[int]: ...
-
-
-class RaftLogReader(RaftEntryReader, Protocol):
-    """The methods for reading the Raft log that `RelayStateMachine` needs."""
-
-    def first_index(self) -> int: ...
-    def last_index(self) -> int: ...
-
-
 class RelayStateMachine:
     """The node's Raft state machine: applies committed log entries to the stored binlog and state of every replication
     channel. Implements `cluster.node.machine.StateMachine`.
@@ -139,11 +116,11 @@ class RelayStateMachine:
     def __init__(
         self,
         *,
-        database: RelayStateDatabase,
-        log: RaftLogReader,
+        database: StateStore,
+        log: RaftLogStore,
         runner: ThreadRunner,
         state: RelayState,
-        files: EntryFileLocator | None = None,
+        files: RaftLogStore | None = None,
     ) -> None:
         self.default = ChannelBinlogReader(database=database, log=log, runner=runner, state=state, files=files)
         """The readable binlog of the default replication channel."""
@@ -181,10 +158,10 @@ class RelayStateMachine:
     def load(
         cls,
         *,
-        database: RelayStateDatabase,
-        log: RaftLogReader,
+        database: StateStore,
+        log: RaftLogStore,
         runner: ThreadRunner,
-        files: EntryFileLocator | None = None,
+        files: RaftLogStore | None = None,
     ) -> RelayStateMachine:
         """At startup, restore the state of all replication channels: load the last saved state from the database, and
         apply the later Raft log entries again in memory. This call blocks while it reads up to 64 MiB of log.

@@ -5,6 +5,6 @@
 | `backpressure`, `readers`, `allowance`, `gate` | pulling more slowly while a purge would overtake a reader |
 | `replica_tracker` | the exchange of replica positions between nodes |
 | `connectors` | which remembered connector a dump belongs to |
-| `protocols` | the interfaces that this package needs from other packages |
+| `protocols` | what this package needs from a channel |
 | `replica_needs`, `departures` | each replica's last known binlog file, and why it disconnected |
 """

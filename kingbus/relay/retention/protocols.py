@@ -1,6 +1,4 @@
-"""Defines the interfaces through which the binlog purging code accesses replication channels and calls other relay
-nodes.
-"""
+"""Defines the interface through which the binlog purging code accesses replication channels."""
 
 from collections.abc import Awaitable, Iterable
 from typing import Protocol
@@ -59,29 +57,6 @@ class PurgeableChannel(Protocol):
         `visible`.
         """
         ...
-
-
-class MemberCallReply(Protocol):
-    """The status code and body with which another relay node has answered an RPC."""
-
-    @property
-    def status(self) -> int: ...
-    @property
-    def body(self) -> bytes: ...
-
-
-class MemberRpcClient(Protocol):
-    """The interface for making RPCs to the other nodes of the relay cluster."""
-
-    async def call(
-        self,
-        target: int | str,
-        method: str,
-        body: bytes = b"",
-        timeout: float = 10.0,  # noqa: ASYNC109 - across processes, not within this one
-        *,
-        repeatable: bool = False,
-    ) -> MemberCallReply: ...
 
 
 def find_channel_by_number(channels: Iterable[PurgeableChannel], number: int) -> PurgeableChannel:

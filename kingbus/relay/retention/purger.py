@@ -22,12 +22,13 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import Command, PackNames, Purge
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.base.tasks import next_aligned_wakeup_time
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.relay.log.channel_log import ChannelBinlogReader
-from kingbus.relay.log.proposals import ProposingRaftNode, propose_and_wait_until_applied
+from kingbus.relay.log.proposals import propose_and_wait_until_applied
 from kingbus.relay.retention.backpressure import Backpressure
 from kingbus.relay.retention.departures import ReplicaDisconnect
 from kingbus.relay.retention.growth import LogGrowthEstimator
-from kingbus.relay.retention.protocols import MemberRpcClient, PurgeableChannel, find_channel_by_number
+from kingbus.relay.retention.protocols import PurgeableChannel, find_channel_by_number
 from kingbus.relay.retention.replica_needs import ARCHIVER_PSEUDO_REPLICA_NAME
 from kingbus.relay.retention.replica_tracker import (
     IDLE_MEMBER_POLL_SECONDS,
@@ -47,6 +48,7 @@ from kingbus.relay.state.retention import (
     purge_before,
     purge_to,
 )
+from kingbus.transport.transport import Transport
 
 _log = log.get_logger("purger")
 
@@ -132,10 +134,10 @@ class BinlogPurger:
     def __init__(
         self,
         *,
-        node: ProposingRaftNode,
+        node: RaftDriver,
         relay: ChannelBinlogReader,
         disk: DiskUsageMeter,
-        transport: MemberRpcClient,
+        transport: Transport,
         others: Callable[[], Sequence[int]],
         channels: Callable[[], Iterable[PurgeableChannel]],
         policy: RetentionPolicy,

@@ -17,7 +17,7 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.relay.retention.connectors import Connector, choose_name
 from kingbus.relay.retention.departures import REFUSAL_BINLOG_PURGED, ReplicaDisconnect
-from kingbus.relay.retention.protocols import MemberRpcClient, PurgeableChannel, find_channel_by_number
+from kingbus.relay.retention.protocols import PurgeableChannel, find_channel_by_number
 from kingbus.relay.retention.replica_needs import (
     ARCHIVER_PSEUDO_REPLICA_NAME,
     REPORT_NETWORK_DELAY_SECONDS,
@@ -26,6 +26,7 @@ from kingbus.relay.retention.replica_needs import (
     encode_retention_needs,
 )
 from kingbus.relay.state.retention import OldestBinlogNeededByReplica
+from kingbus.transport.transport import Transport
 
 _log = log.get_logger("purger")
 
@@ -74,7 +75,7 @@ class ReplicaTracker:
     fields for each request. `BinlogPurger` describes the other arguments.
     """
 
-    transport: MemberRpcClient
+    transport: Transport
     others: Callable[[], Sequence[int]]
     channels: Callable[[], Iterable[PurgeableChannel]]
     hosts: Callable[[], Iterable[tuple[str, str]]]

@@ -26,6 +26,7 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import ChangeToGtids, Command, SourceConfig, SourceSettings
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.base.security.secrets import Secret
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.servers import log_heads
@@ -44,7 +45,7 @@ from kingbus.mysql.servers.server_info import (
 )
 from kingbus.mysql.servers.wire.driver import DriverConnection
 from kingbus.relay.log.channel_log import ChannelBinlogReader
-from kingbus.relay.log.proposals import ProposingRaftNode, propose_and_wait_until_applied
+from kingbus.relay.log.proposals import propose_and_wait_until_applied
 from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParameters
 from kingbus.relay.source.session_plan import describe_invalid_start, keep_mode_of_log
 from kingbus.relay.state.choice import select_gtids_written_by
@@ -68,7 +69,7 @@ _IDLE_BATCHES_MAX: Final = 20_000
 class FirstModeChooser:
     """Settles the mode of one channel. `lock` is held by whoever changes the source's settings."""
 
-    node: ProposingRaftNode
+    node: RaftDriver
     relay: ChannelBinlogReader
     inquiry: SourceExaminer
     reserve: Callable[[], int]
@@ -204,7 +205,7 @@ def _list_last_gtids(state: RelayState) -> GtidSet:
 class ChangeToGtidsTask:
     """Makes the change during one session by position. The change ends that session."""
 
-    node: ProposingRaftNode
+    node: RaftDriver
     relay: ChannelBinlogReader
     session: int
     _mark: Mark | None = field(default=None, init=False)

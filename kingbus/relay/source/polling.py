@@ -24,6 +24,7 @@ from kingbus.base import log
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import Command, SourceChoice, SourceConfig
 from kingbus.base.pb.command_pb2 import SourceSettings as SettingsCommand
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.connection import SourceConnection
 from kingbus.mysql.servers.errors import SourceUnreachableError
@@ -43,7 +44,7 @@ from kingbus.mysql.servers.server_info import (
     get_stored_filters,
 )
 from kingbus.relay.log.channel_log import ChannelBinlogReader
-from kingbus.relay.log.proposals import ProposingRaftNode, propose_and_wait_until_applied
+from kingbus.relay.log.proposals import propose_and_wait_until_applied
 from kingbus.relay.retention.gate import ReceiverGate
 from kingbus.relay.source.choice.flavors import create_server_gtid_comparer
 from kingbus.relay.source.choice.flavors.mariadb import include_unlogged_applied_gtids
@@ -117,7 +118,7 @@ class SourceSettingsWatcher:
         *,
         monitor: ServerAddressPollState,
         inquiry: SourceExaminer,
-        node: ProposingRaftNode,
+        node: RaftDriver,
         relay: ChannelBinlogReader,
         session: int,
         info: SourceInfo,

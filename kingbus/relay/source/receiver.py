@@ -44,13 +44,13 @@ from kingbus.base.problems import DISK_RESERVE_FULL_TEXT, Problem, ProblemCode, 
 from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.base.tasks import BroadcastNotification, next_aligned_wakeup_time, race
 from kingbus.base.texts import add_channel_option_to_commands
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.errors import DuplicateReplicaIdError, SourceStreamError, UpstreamGapError
 from kingbus.mysql.binlog.ingest import EVENT_BATCH_TARGET_BYTES
 from kingbus.mysql.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS, SourceConnection
 from kingbus.mysql.servers.errors import ReplicationImpossibleError, SourceRefusedError, SourceUnreachableError
 from kingbus.mysql.servers.server_info import SourceInfo
 from kingbus.relay.log.channel_log import ChannelBinlogReader
-from kingbus.relay.log.proposals import ProposingRaftNode
 from kingbus.relay.retention.gate import ReceiverGate
 from kingbus.relay.source.choice.candidates import SourceCandidateChecker
 from kingbus.relay.source.choice.codes import SourceDecisionCode
@@ -134,7 +134,7 @@ class BinlogReceiver:
     def __init__(
         self,
         *,
-        node: ProposingRaftNode,
+        node: RaftDriver,
         relay: ChannelBinlogReader,
         identity: RelayIdentityProvider,
         secret: Callable[[], ClusterKeyring | None],

@@ -21,6 +21,7 @@ from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import Command, ReceiverSession, SourceConfig
 from kingbus.base.tasks import race
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.errors import (
     AnonymousTransactionError,
     BinlogFileNameReusedError,
@@ -61,7 +62,7 @@ from kingbus.mysql.servers.wire.commands import (
     to_gtid_resume_point,
 )
 from kingbus.relay.log.channel_log import ChannelBinlogReader
-from kingbus.relay.log.proposals import ProposingRaftNode, propose_and_wait_until_applied
+from kingbus.relay.log.proposals import propose_and_wait_until_applied
 from kingbus.relay.retention.gate import PullFacts, ReceiverGate
 from kingbus.relay.source.choice.anonymous_part import AnonymousPart
 from kingbus.relay.source.choice.decision import SourceDecision, decide_source_action
@@ -224,7 +225,7 @@ class ReplicationSessionRunner:
     describes the other arguments.
     """
 
-    node: ProposingRaftNode
+    node: RaftDriver
     relay: ChannelBinlogReader
     identity: RelayIdentityProvider
     inquiry: SourceExaminer

@@ -1,45 +1,24 @@
 """Provides the values of SHOW STATUS, from one table that maps each name to a function that reads its value."""
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final, Protocol
+from collections.abc import Callable, Mapping
+from typing import Final
 
 from kingbus.base import metrics
 from kingbus.mysql.protocol.resultset import CellValue
+from kingbus.relay.sql.session import ClientConnections
 
 SEMI_SYNC_ACK_VARIABLE_PREFIX: Final = "kingbus_semi_sync_acknowledged_"
 
 
-class ProcessListEntry(Protocol):
-    """One row of SHOW PROCESSLIST, reduced to the Command column, which is needed to count the binlog dump threads.
-    `queries.ProcessRow` implements this protocol.
-    """
-
-    @property
-    def command(self) -> str: ...
-
-
-class ConnectionStats(Protocol):
-    """The statistics about this node's open MySQL client connections from which the values of SHOW STATUS
-    are computed.
-    """
-
-    def processes(self) -> Sequence[ProcessListEntry]: ...
-    @property
-    def channel_name(self) -> str: ...
-    def uptime_seconds(self) -> int: ...
-    def semi_sync_clients(self) -> int: ...
-    def acknowledged(self) -> Mapping[str, tuple[str, int]]: ...
-
-
-def _count_binlog_dumps(connections: ConnectionStats) -> int:
+def _count_binlog_dumps(connections: ClientConnections) -> int:
     return sum(each.command.startswith("Binlog Dump") for each in connections.processes())
 
 
-def _semi_sync_status_variable_getters() -> dict[str, Callable[[ConnectionStats], CellValue]]:
+def _semi_sync_status_variable_getters() -> dict[str, Callable[[ClientConnections], CellValue]]:
     """Build the table of semi-sync status variables, in both of MySQL's spellings. The relay never waits for a replica,
     so the counters of waiting sessions are 0.
     """
-    rows: dict[str, Callable[[ConnectionStats], CellValue]] = {}
+    rows: dict[str, Callable[[ClientConnections], CellValue]] = {}
     for source, replica in (("source", "replica"), ("master", "slave")):
         rows |= {
             f"Rpl_semi_sync_{source}_clients": lambda connections: connections.semi_sync_clients(),
@@ -54,7 +33,7 @@ def _semi_sync_status_variable_getters() -> dict[str, Callable[[ConnectionStats]
     return rows
 
 
-STATUS_VARIABLE_GETTERS: Final[Mapping[str, Callable[[ConnectionStats], CellValue]]] = {
+STATUS_VARIABLE_GETTERS: Final[Mapping[str, Callable[[ClientConnections], CellValue]]] = {
     # These status variables describe this relay node, not the source.
     "Binlog_dump_threads": _count_binlog_dumps,
     "Threads_connected": lambda connections: len(connections.processes()),
@@ -64,7 +43,9 @@ STATUS_VARIABLE_GETTERS: Final[Mapping[str, Callable[[ConnectionStats], CellValu
 }
 
 
-def compute_status_variables(connections: ConnectionStats, *, tls: tuple[str, str] = ("", "")) -> dict[str, CellValue]:
+def compute_status_variables(
+    connections: ClientConnections, *, tls: tuple[str, str] = ("", "")
+) -> dict[str, CellValue]:
     """Return the variables of SHOW STATUS, sorted by name. `tls` is the connection's TLS version and cipher.
 
     One extra variable per semi-sync replica is appended, with the binlog file and position that the replica

@@ -7,13 +7,14 @@ damage.
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Final, Protocol
+from typing import Final
 
 import numpy as np
 
 from kingbus.base.crc import crc32
-from kingbus.base.pb.record_pb2 import BatchRow, Span
-from kingbus.mysql.binlog.arrays import Int64Array
+from kingbus.base.pb.record_pb2 import Span
+from kingbus.cluster.storage.log import RaftLogStore
+from kingbus.cluster.storage.state_store import StateStore
 from kingbus.raft.errors import CompactedError
 from kingbus.raft.types import Entry
 from kingbus.relay.log.contents import BinlogContentSummary
@@ -29,33 +30,12 @@ over up to this many unwanted entries, because that costs less than starting a s
 """
 
 
-class SpanMetadataStore(Protocol):
-    """The database methods that read the metadata of single Raft log entries and the summaries of merged groups of
-    entries (spans).
-    """
-
-    def read_batch_metadata_rows(self, channel: int, first_index: int, limit: int) -> list[tuple[int, BatchRow]]: ...
-    def spans(self, channel: int, first_index: int, limit: int) -> list[Span]: ...
-    def find_last_entry_group_summary(self, channel: int, index: int = ...) -> Span | None: ...
-    def read_entry_group_layout(self, channel: int, last_index: int) -> bytes | None: ...
-
-
-class SpanEntryReader(Protocol):
-    """The methods of the Raft log store that are needed to read many small log entries at once, as a single batch of
-    binlog events.
-    """
-
-    def read_entries_with_end_offsets(self, lo: int, hi: int, max_bytes: int) -> tuple[list[Entry], list[int]]: ...
-    def read_entry_payloads(self, indexes: Int64Array, lengths: Int64Array, places: Int64Array) -> bytes | None: ...
-    def decrypt_span_summary(self, stored: bytes) -> bytes | None: ...
-
-
 class EntryGroupReader:
     """Reads groups of small Raft log entries (spans) as single batches of binlog events, which is faster than reading
     each entry. This class is thread-safe.
     """
 
-    def __init__(self, database: SpanMetadataStore, log: SpanEntryReader) -> None:
+    def __init__(self, database: StateStore, log: RaftLogStore) -> None:
         self._database = database
         self._log = log
 

@@ -20,11 +20,12 @@ import trio
 
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.record_pb2 import FileRow
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
 from kingbus.mysql.protocol import errors
 from kingbus.relay.log.served_rows import ReadableBinlog, ReadOnlyChannelState
 from kingbus.relay.replicas.dump.request import STATE_WAITING_FOR_SOURCE, DumpProgress, DumpRequest, refused
-from kingbus.relay.replicas.dump.start_search import CATCH_UP_RETRY_SECONDS, LinearizableReadNode
+from kingbus.relay.replicas.dump.start_search import CATCH_UP_RETRY_SECONDS
 from kingbus.relay.state.changes import VisibleEnd
 
 LEADER_WAIT_SECONDS_MAX: Final = 5.0
@@ -93,7 +94,7 @@ class FirstFileGuard:
     request: DumpRequest
     file: FileRow
     _: KW_ONLY
-    node: LinearizableReadNode | None
+    node: RaftDriver | None
     newest: NewestSourceFile | None
     seconds: float
 
@@ -170,7 +171,7 @@ class FirstFileGuard:
             return True
         return not self._is_current and self._give_up("this member does not catch up with the leader")
 
-    async def _ask_for_leader_index(self, node: LinearizableReadNode) -> int | None:
+    async def _ask_for_leader_index(self, node: RaftDriver) -> int | None:
         with trio.move_on_after(LEADER_WAIT_SECONDS_MAX if self._is_download else CATCH_UP_RETRY_SECONDS):
             while True:
                 with suppress(KingbusError):
@@ -180,7 +181,7 @@ class FirstFileGuard:
                 await trio.sleep(_POLL_SECONDS)
         return None
 
-    async def _apply_up_to(self, node: LinearizableReadNode, index: int, waiting: trio.CancelScope) -> None:
+    async def _apply_up_to(self, node: RaftDriver, index: int, waiting: trio.CancelScope) -> None:
         with suppress(KingbusError):
             await node.wait_until_index_applied(index)
             self._is_current = True

@@ -21,6 +21,7 @@ import trio
 
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.record_pb2 import FileRow
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
 from kingbus.mysql.protocol import errors
 from kingbus.relay.filtering.packet_buffer import InvalidStartPositionError, UnfilterableTransactionError
@@ -60,12 +61,7 @@ from kingbus.relay.replicas.dump.session import DumpSession
 from kingbus.relay.replicas.dump.shared_sender import CaughtUpReplicaSender
 from kingbus.relay.replicas.dump.source_reports import SourceReportCache
 from kingbus.relay.replicas.dump.start import DumpStartPosition
-from kingbus.relay.replicas.dump.start_search import (
-    CATCH_UP_SECONDS_MAX,
-    DumpStartFinder,
-    LinearizableReadNode,
-    ServerIdProvider,
-)
+from kingbus.relay.replicas.dump.start_search import CATCH_UP_SECONDS_MAX, DumpStartFinder, ServerIdProvider
 from kingbus.relay.replicas.dump.transaction_bounds import (
     build_shared_position_error,
     build_unfilterable_error,
@@ -100,7 +96,7 @@ async def run_binlog_dump(
     sink: DumpSink,
     identity: ServerIdProvider,
     progress: DumpProgress,
-    catch_up: LinearizableReadNode | None = None,
+    catch_up: RaftDriver | None = None,
     catch_up_seconds_max: float = CATCH_UP_SECONDS_MAX,
     sender: CaughtUpReplicaSender | None = None,
     reports: SourceReportCache | None = None,

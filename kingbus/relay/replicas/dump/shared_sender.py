@@ -16,8 +16,7 @@ from typing import Final, Protocol
 
 import trio
 
-from kingbus.relay.log.served_batch import DecodedEventBatch
-from kingbus.relay.log.served_rows import IndexedBatchMetadata, ReadOnlyChannelState
+from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.replicas.dump.next_packets import NewlyCommittedPackets, next_packets, prepare_newest_packets
 from kingbus.relay.replicas.dump.output import ACK_REQUEST_INTERVAL_SECONDS
 from kingbus.relay.state.changes import VisibleEnd
@@ -43,20 +42,6 @@ HEARTBEAT_EARLY_SECONDS: Final = 1.0
 """A heartbeat to an idle replica is sent up to this many seconds early, so that one pass over the replicas can send
 many heartbeats. It is never sent before half of the heartbeat period has passed.
 """
-
-
-class RecentLogInMemory(Protocol):
-    """The interface for getting the newest binlog events from memory, and for waiting for more.
-    `channel_log.ChannelBinlogReader` implements it.
-    """
-
-    @property
-    def state(self) -> ReadOnlyChannelState: ...
-    async def wait_to_send(
-        self, visible: VisibleEnd, send_on_fast_path: Callable[[AppliedEventBatch], bool]
-    ) -> None: ...
-    def recent_rows(self, after_index: int, limit: int) -> list[IndexedBatchMetadata] | None: ...
-    def recent_batch(self, index: int) -> DecodedEventBatch | None: ...
 
 
 class CaughtUpDump(Protocol):
@@ -105,7 +90,7 @@ class CaughtUpReplicaSender:
     single task. `run` must be running before a replica's stream calls `serve_dump_while_caught_up`.
     """
 
-    def __init__(self, log: RecentLogInMemory) -> None:
+    def __init__(self, log: ChannelBinlogReader) -> None:
         self._log = log
         self._waiting: dict[_CaughtUpDumpEntry, None] = {}
         # The earliest time at which any caught-up replica needs a heartbeat.

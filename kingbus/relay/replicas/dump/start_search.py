@@ -17,6 +17,7 @@ import trio
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import AheadReader
 from kingbus.base.pb.record_pb2 import FileRow
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.event_types import EventType
 from kingbus.mysql.binlog.events import FormatDescription
 from kingbus.mysql.binlog.gtid import GtidSet
@@ -76,22 +77,6 @@ class ServerIdProvider(Protocol):
     def server_id(self) -> int: ...
 
 
-class LinearizableReadNode(Protocol):
-    """The Raft node's methods for a linearizable read: get the leader's commit index, and wait until this node has
-    applied it.
-    """
-
-    async def read_index(self) -> int:
-        """Return a Raft log index that covers every entry committed before this call. Raises KingbusError if there is
-        no leader.
-        """
-        ...
-
-    async def wait_until_index_applied(self, index: int) -> None:
-        """Wait until this node has applied the Raft log up to `index`."""
-        ...
-
-
 @runtime_checkable
 class KnowsReceiver(Protocol):
     """An object that can report the status of the relay's own replication from the source, which runs on the Raft
@@ -136,9 +121,7 @@ class DumpStartFinder:
         self._give_up_at = math.inf
         self._is_held = False
 
-    async def wait_for_start_position(
-        self, node: LinearizableReadNode | None, seconds_max: float
-    ) -> DumpStartPosition | None:
+    async def wait_for_start_position(self, node: RaftDriver | None, seconds_max: float) -> DumpStartPosition | None:
         """Wait until the replica's request can be served, and return the binlog file and position to start at. Return
         None if the relay has no binlog file yet and the client asked not to block.
 
@@ -419,7 +402,7 @@ class DumpStartFinder:
         last = None if previous is None else await read_last_event_type(self.relay, previous)
         return last not in {EventType.ROTATE, EventType.STOP, None}
 
-    async def _catch_up(self, node: LinearizableReadNode, seconds_max: float) -> bool:
+    async def _catch_up(self, node: RaftDriver, seconds_max: float) -> bool:
         """Wait until this node has applied all Raft log entries that the leader has committed.
         Return False if there is no leader or the time limit has passed.
         """
@@ -438,7 +421,7 @@ class DumpStartFinder:
         return False
 
 
-async def _wait_briefly_for_leader_commits(node: LinearizableReadNode) -> bool:
+async def _wait_briefly_for_leader_commits(node: RaftDriver) -> bool:
     """Wait briefly until this node has applied everything that the Raft leader has committed, so that a client which
     stops at the end of the binlog gets the newest transactions.
 

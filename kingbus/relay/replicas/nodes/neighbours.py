@@ -18,7 +18,7 @@ import trio
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
 from kingbus.base.tasks import next_aligned_wakeup_time
-from kingbus.relay.retention.protocols import MemberRpcClient
+from kingbus.transport.transport import Transport
 
 _log = get_logger("binlog_server")
 
@@ -106,7 +106,7 @@ class ReplicaLocationTracker:
     reachable nodes, and `has_fault` returns whether this node cannot store new transactions.
     """
 
-    transport: MemberRpcClient
+    transport: Transport
     member_id: int
     listeners: Callable[[], Mapping[int, ReplicaListener]]
     connected: Callable[[], Collection[int]]

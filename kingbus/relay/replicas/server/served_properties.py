@@ -41,6 +41,7 @@ from kingbus.relay.replicas.dump.request import LookAtSource, look_at_no_source
 from kingbus.relay.replicas.dump.rivals import find_second_meaning
 from kingbus.relay.replicas.nodes.distribution import ReplicaBalancer
 from kingbus.relay.source.session_plan import address_to_report_to_source
+from kingbus.relay.source.status import ReceiverStatus
 from kingbus.relay.sql.administration import ClusterAdministration, SqlWarningNote
 from kingbus.relay.sql.binlog_events import open_binlog_events
 from kingbus.relay.sql.replica_status import ReplicaStatusValues
@@ -129,19 +130,6 @@ class ClusterServerIdentity:
         UUID, or else the UUID derived from the cluster id.
         """
         return (config.server_uuid if config is not None else "") or self._derived_server_uuid
-
-
-class ReceiverStatus(Protocol):
-    """The status of the relay's own replication from the source, which runs on the Raft leader."""
-
-    @property
-    def status(self) -> str: ...
-    @property
-    def error(self) -> str: ...
-    @property
-    def address(self) -> str: ...
-    @property
-    def seconds_behind_source(self) -> int | None: ...
 
 
 class BinlogPurgeFunction(Protocol):

@@ -11,12 +11,13 @@ from kingbus.base import log
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import AcceptGap, Command, HistoryDiffers, SourceChoice, SourceConfig, SourceCopy
 from kingbus.base.tasks import BroadcastNotification
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.servers.copies import Copy
 from kingbus.mysql.servers.server_info import SourceInfo, is_current_source
 from kingbus.relay.log.channel_log import ChannelBinlogReader
-from kingbus.relay.log.proposals import ProposingRaftNode, propose_and_wait_until_applied
+from kingbus.relay.log.proposals import propose_and_wait_until_applied
 from kingbus.relay.source.choice.codes import SourceDecisionCode
 from kingbus.relay.source.choice.decision import SourceDecision
 from kingbus.relay.source.choice.inputs import CandidateServerReport, RelaySourceState
@@ -139,7 +140,7 @@ class SourceChoiceStore:
     source, and which servers have diverged from the relay.
     """
 
-    node: ProposingRaftNode
+    node: RaftDriver
     relay: ChannelBinlogReader
     lowest_version: Callable[[], int]
     """Returns the newest version of log entries that every node understands."""

@@ -10,8 +10,9 @@ import trio
 
 from kingbus.base.errors import KingbusError
 from kingbus.base.tasks import BroadcastNotification
+from kingbus.cluster.node.proposals import Proposal
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.relay.log.channel_log import ChannelBinlogReader
-from kingbus.relay.log.proposals import Proposal, ProposingRaftNode
 from kingbus.relay.source.stream.acknowledger import SemiSyncAckSender
 
 
@@ -27,7 +28,7 @@ class BatchProposalPipeline:
     """
 
     def __init__(
-        self, node: ProposingRaftNode, relay: ChannelBinlogReader, session: int, acknowledger: SemiSyncAckSender | None
+        self, node: RaftDriver, relay: ChannelBinlogReader, session: int, acknowledger: SemiSyncAckSender | None
     ) -> None:
         self.under_way = 0
         """The number of batches of binlog events that were proposed to the Raft log but are not applied yet."""

@@ -18,6 +18,7 @@ from kingbus.base import metrics
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import Command
 from kingbus.base.problems import DISK_RESERVE_FULL_TEXT
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.errors import ReplicationStreamEndedError, SourceStreamError
 from kingbus.mysql.binlog.fast_path_parser import FAST_PATH_INPUT_BYTES_MAX, FastPathBatch
 from kingbus.mysql.binlog.ingest import BinlogStreamParser
@@ -25,7 +26,6 @@ from kingbus.mysql.binlog.semi_sync import ACK_REQUEST_PREFIX, SemiSyncHeaderStr
 from kingbus.mysql.servers.connection import SourceConnection
 from kingbus.mysql.servers.errors import SourceUnreachableError
 from kingbus.relay.log.channel_log import ChannelBinlogReader
-from kingbus.relay.log.proposals import ProposingRaftNode
 from kingbus.relay.retention.gate import ReceiverGate
 from kingbus.relay.source.stream.acknowledger import SemiSyncAckSender
 from kingbus.relay.source.stream.batch_delay import BACKLOG_BURST_BYTES_MIN, EventBatchTimer
@@ -78,7 +78,7 @@ class BinlogDumpReader:
         connection: SourceConnection,
         stream: BinlogStreamParser,
         *,
-        node: ProposingRaftNode,
+        node: RaftDriver,
         relay: ChannelBinlogReader,
         session: int,
         semi_sync: bool,
