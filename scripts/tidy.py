@@ -28,17 +28,20 @@ PURE = (
     "mysql.servers.semi_sync",
     *(f"relay.{name}" for name in ("state", "filtering", "source.choice.ranking")),
     "admin.health",
+    "archive.problems",
+    "failover.problems",
     *(f"failover.{name}" for name in ("fitness", "likeness", "guard.reasons", "guard.rule")),
 )
 """These decide, and know no sockets, files or clocks."""
 TAKES_A_GENERATOR = "raft.config"
 """The one pure module that imports `random`, for the type of a generator that it is given."""
 IN_A_NODE = (
-    *(f"archive.{name}" for name in ("errors", "store", "files", "stores")),
+    *(f"archive.{name}" for name in ("errors", "problems", "store", "files", "stores")),
     "recover.plan",
     "recover.search",
     "failover.fitness",
     "failover.likeness",
+    "failover.problems",
     *(f"{name}.node" for name in FEATURES),
 )
 """What the features run in a node. It imports no procedure or command, as a node never holds an operator's login."""

@@ -12,6 +12,7 @@ from hypothesis import HealthCheck, settings
 
 import kingbus
 from kingbus.base.net.tls_failures import isolate_tls_failures
+from kingbus.cli.features import registered
 from tests.support import scheduling, skips
 from tests.support.installations import REPOSITORY
 from tests.support.processes import fork_kingbus
@@ -19,6 +20,7 @@ from tests.support.processes import fork_kingbus
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"  # no test asks a real one; nodes inherit this
 os.environ["KINGBUS_LOGINS"] = "/nonexistent/logins.json"  # nobody's own login counts
 isolate_tls_failures()  # the tests' own clients need it too
+registered()  # the features' problems, which a command or a node would know
 fork_kingbus()
 
 OBJECTS_PER_COLLECTION = 50_000

@@ -3,6 +3,7 @@
 | module | contains |
 |---|---|
 | `errors`, `problems` | the errors that users see; the codes of problems, with their remedies |
+| `feature_problems` | the modules in which features define more problems |
 | `log`, `metrics`, `progress` | what a process tells about itself |
 | `texts`, `gtid_texts` | texts for people |
 | `inputs/` | the parsers of what users type |

@@ -1,5 +1,5 @@
 """Defines `Problem`, with which any part of a node reports a fault or warning, and `ProblemCode`, which has the row of
-every code. This module is at the top level because every package reports problems.
+every code that the core names. The other rows are in the `problems` of their feature.
 
 `kingbus status`, `kingbus doctor`, the web page, the event journal, the metric `kingbus_problem`, conf/alerts.yaml and
 docs/reference/findings.md are all derived from the rows.
@@ -10,7 +10,8 @@ from dataclasses import dataclass, replace
 from enum import Flag, StrEnum, auto
 from typing import Any, Final, Literal, NamedTuple, Self, TypeAlias
 
-from kingbus.base.texts import format_instance_seed_command, format_promotion_command, format_proxy_advice
+from kingbus.base.feature_problems import load_feature_problems
+from kingbus.base.texts import format_instance_seed_command, format_promotion_command
 
 DISK_RESERVE_FULL_TEXT: Final = "reserve full"
 """The error text shown when replication from the source is paused because the disk space allowed by `reserve-data-size`
@@ -122,10 +123,6 @@ def _at_provider(setting: str) -> Remedy:
     return Remedy(f"set {setting} in the parameters of the source's provider")
 
 
-def with_promotion_by_hand(action: str) -> str:
-    return f"{action}; if the source dies meanwhile, promote by hand"
-
-
 @dataclass(frozen=True, slots=True)
 class ProblemKind:
     """The row of one problem code: its default severity, description and remedies, and its traits.
@@ -189,6 +186,8 @@ class ProblemKind:
     """Whether a check turns the members' reports of it into findings, so that they are not shown as they come."""
     is_stored: bool = False
     """Whether the Raft log holds it, so that every leader knows it at once."""
+    ends_once: Literal["", "answering", "promotable"] = ""
+    """What the journal must see of a server to call the problem over, if the usual evidence does not fit."""
     is_journaled_as_state: bool = False
     """Whether the journal records it as a change of state, and so writes no warning."""
 
@@ -205,19 +204,14 @@ _RECEIVER_FAILED_ALERT: Final = PrometheusAlertRule("KingbusReceiverFailed", "30
 _SEMI_SYNC_OFF_ALERT: Final = PrometheusAlertRule("KingbusSemiSyncOff", "5m")
 _SOURCE_SETTING_ALERT: Final = PrometheusAlertRule("KingbusSourceSetting", "10m")
 _CONNECTORS_HARMED_ALERT: Final = PrometheusAlertRule("KingbusConnectorsHarmed", "2m")
-_SERVERS_DIVERGE_ALERT: Final = PrometheusAlertRule("KingbusServersDiverge", "30s")
+SERVERS_DIVERGE_ALERT: Final = PrometheusAlertRule("KingbusServersDiverge", "30s")
 _SOURCE_ROLE_ALERT: Final = PrometheusAlertRule("KingbusSourceRole", "2m")
-_PROMOTION_INCOMPLETE_ALERT: Final = PrometheusAlertRule("KingbusPromotionIncomplete", "2m")
-_INSTANCE_LOST_ALERT: Final = PrometheusAlertRule("KingbusInstanceLost", "2m")
-_GUARD_FAILED_ALERT: Final = PrometheusAlertRule("KingbusGuardFailed", "1m")
-_CANDIDATE_DIFFERS_ALERT: Final = PrometheusAlertRule("KingbusCandidateDiffers", "10m")
 _REPLICAS_LOCKED_OUT_ALERT: Final = PrometheusAlertRule("KingbusReplicasLockedOut", "2m")
 _DISK_RESERVE_TOO_SMALL_ALERT: Final = PrometheusAlertRule("KingbusReserveTooSmall", "10m")
 _VERSIONS_DIFFER_ALERT: Final = PrometheusAlertRule("KingbusVersionsDiffer", "1d")
 _CONFIGURATION_ALERT: Final = PrometheusAlertRule("KingbusConfiguration", "6h")
 _CERTIFICATE_UNUSABLE_ALERT: Final = PrometheusAlertRule("KingbusCertificateUnusable", "5m")
-_ARCHIVE_ENCRYPTION_ALERT: Final = PrometheusAlertRule("KingbusArchiveEncryption", "5m")
-_ARCHIVE_INCOMPLETE_ALERT: Final = PrometheusAlertRule("KingbusArchiveIncomplete", "5m")
+ARCHIVE_ENCRYPTION_ALERT: Final = PrometheusAlertRule("KingbusArchiveEncryption", "5m")
 
 _SYNCHRONIZE_CLOCKS_ADVICE: Final = "synchronize the clocks: `chronyc tracking` or `timedatectl` shows their state"
 _RENEW_CERTIFICATE_ADVICE: Final = "put a new certificate and its key in the same files: they need no restart"
@@ -229,16 +223,10 @@ _UPGRADE_CHECK_COMMAND: Final = "kingbus cluster upgrade-check"
 SEMI_SYNC_OFF_ADVICE: Final = (
     "If commits wait for the relay, and must go on without it: `kingbus source semi-sync off HOST:PORT --as USER`"
 )
-AWAIT_COOL_DOWN_ACTION: Final = "wait for the cool-down"
-_AWAIT_COOL_DOWN_ADVICE: Final = (
-    "wait until the cool-down after the last failover ends, or restart the guards with a shorter --cool-down"
-)
 AWAIT_ELECTION_ADVICE: Final = "wait for the election: `kingbus status --watch`"
 FAILED_ELECTION_ADVICE: Final = (
     "If it fails, solve the members' other problems; their logs show which members they cannot reach"
 )
-CLEAR_FAILURES_COMMAND: Final = "kingbus source clear-failures"
-LIST_INSTANCES_COMMAND: Final = "kingbus instance list"
 ADD_VOTERS_ADVICE: Final = (
     "add members until three vote. With a site's folder, follow 'Replacing a machine' in the manual. "
     "Otherwise, for each: `kingbus token create`, then on its machine, with an "
@@ -259,15 +247,15 @@ def _make_divergence_problem_kind(
     Every remedy may lose data, so the action recommends none, and refers to the choices that `kingbus status` lists.
     """
     action = "choose among the commands that kingbus status shows for this server"
-    kind = ProblemKind(severity, _SERVERS_DIVERGE_ALERT, meaning, action, breaks_functionality=True, effect=effect)
+    kind = ProblemKind(severity, SERVERS_DIVERGE_ALERT, meaning, action, breaks_functionality=True, effect=effect)
     return replace(kind, **traits)
 
 
-class ProblemCode(StrEnum):
+class CodeWithRow(StrEnum):
     """The code of a problem, with its row in `kind`.
 
     Codes also arrive as plain strings, from members of any release and from the journal. So compare with `==`, and look
-    them up with `admin.health.table.get_problem_kind`.
+    them up with `get_problem_kind`.
     """
 
     kind: ProblemKind
@@ -280,6 +268,10 @@ class ProblemCode(StrEnum):
     def __repr__(self) -> str:
         """Look like the plain string, so that no message or log depends on where a code came from."""
         return repr(self.value)
+
+
+class ProblemCode(CodeWithRow):
+    """The problems that the core raises or judges."""
 
     # The formatter would put each row into a second pair of brackets.
     # fmt: off
@@ -849,31 +841,6 @@ class ProblemCode(StrEnum):
         is_stored=True,
         unsettles_source=True,
     )
-    PROMOTION_COMMITS = "promotion-commits", ProblemKind(
-        "warning", _PROMOTION_INCOMPLETE_ALERT,
-        "a promotion by hand has replaced a lost source whose commits were not known to be safe",
-        "rejoin the former source, or run kingbus source review --accept commits",
-        effect=Effect.CHANGES_ROLE,
-        is_stored=True,
-    )
-    PROMOTION_EVENTS = "promotion-events", ProblemKind(
-        "warning", _PROMOTION_INCOMPLETE_ALERT,
-        "scheduled events do not run since a promotion",
-        "enable or disable them, or run kingbus source review --accept events",
-        is_stored=True,
-    )
-    PROMOTION_SETTINGS = "promotion-settings", ProblemKind(
-        "warning", _PROMOTION_INCOMPLETE_ALERT,
-        "the new primary differs from the settings that the applications had at the former one",
-        "give it the former values, or run kingbus source review --accept settings",
-        is_stored=True,
-    )
-    PROMOTION_ACCOUNTS = "promotion-accounts", ProblemKind(
-        "warning", _PROMOTION_INCOMPLETE_ALERT,
-        "the new primary lacks accounts or grants that the applications had at the former one",
-        "create them, or run kingbus source review --accept accounts",
-        is_stored=True,
-    )
     NOT_REJOINED = "not-rejoined", ProblemKind(
         "degraded", _SOURCE_ROLE_ALERT,
         "a former source is now a replica, but applies nothing because source-side semi-sync is still on there",
@@ -892,87 +859,6 @@ class ProblemCode(StrEnum):
         concerns_role=True,
         concerns_guards=True,
     )
-    HOOK_FAILED = "hook-failed", ProblemKind(
-        "degraded", _GUARD_FAILED_ALERT,
-        "after a guard's promotion, the `--hook` has failed, has not ended within 30 s, or was missing at that guard",
-        f"move the applications to the new source, then run {CLEAR_FAILURES_COMMAND}",
-        is_stored=True,
-    )
-    REJOIN_REFUSED = "rejoin-refused", ProblemKind(
-        "warning", _GUARD_FAILED_ALERT,
-        "a guard cannot make a former source or a restarted server a replica",
-        "remove the cause that the problem names; a guard keeps trying",
-        effect=Effect.CHANGES_ROLE,
-        is_stored=True,
-        unpromotable_rank=6,
-    )
-    GUARD_FAILED = "guard-failed", ProblemKind(
-        "warning", _GUARD_FAILED_ALERT,
-        "a guard cannot log in at a recorded server, or cannot make a change that the server needs",
-        "remove the cause that the problem names",
-        is_stored=True,
-    )
-    COOL_DOWN = "cool-down", ProblemKind(
-        "warning", PrometheusAlertRule("KingbusFailoverCoolDown", "0s"),
-        "a guard has promoted a server, and no further automatic failover happens until `--cool-down` has passed",
-        with_promotion_by_hand(AWAIT_COOL_DOWN_ACTION),
-        f"{_AWAIT_COOL_DOWN_ADVICE}. If the source dies meanwhile: `{format_promotion_command()}`",
-        "automatic failover pauses, because whatever brought the last source down might bring down one server after "
-        "another",
-        effect=Effect.WAITS,
-        needs=Need.SAFE_COMMITS,
-        fallbacks=[Remedy(AWAIT_COOL_DOWN_ACTION, _AWAIT_COOL_DOWN_ADVICE)],
-        concerns_role=True,
-        concerns_guards=True,
-        names_candidate=True,
-    )
-    PROXY_OUTDATED = "proxy-outdated", ProblemKind(
-        "warning", PrometheusAlertRule("KingbusProxyOutdated", "2m"),
-        "a proxy may not reach the primary, a candidate, or enough nodes",
-        format_proxy_advice("what is missing", kind="servers or node"),
-        cause="the address has changed, or the file is older than the server or node, or spells it differently",
-    )
-    INSTANCE_DOWN = "instance-down", ProblemKind(
-        "warning", _INSTANCE_LOST_ALERT,
-        "a recorded database server does not answer",
-        "start the database server",
-        unpromotable_rank=1,
-    )
-    INSTANCE_REPLACED = "instance-replaced", ProblemKind(
-        "warning", _INSTANCE_LOST_ALERT,
-        "a different or wiped MySQL server answers at the address of a recorded database server",
-        "kingbus instance seed HOST:PORT --as USER",
-        effect=Effect.ERASES,
-        unpromotable_rank=2,
-    )
-    INSTANCE_UNFIT = "instance-unfit", ProblemKind(
-        "warning", _INSTANCE_LOST_ALERT,
-        "a replica that is allowed to be promoted in a failover is currently unfit for promotion",
-        LIST_INSTANCES_COMMAND,
-        unpromotable_rank=5,
-    )
-    INSTANCE_STOPPED = "instance-stopped", ProblemKind(
-        "warning", _INSTANCE_LOST_ALERT,
-        "the applier or receiver of a recorded replica has stopped at an error, or has been stopped for three hours",
-        "on the replica: remove the cause of the error, if there is one, then START REPLICA",
-    )
-    VOLUME_FULL = "volume-full", ProblemKind(
-        "degraded", PrometheusAlertRule("KingbusDatabaseVolumeFull", "30s"),
-        "a guard on a database server's machine finds the volume of the server's data directory full",
-        "free space on that volume, or enlarge it",
-        only_warning_if="the server is not the source",
-        is_stored=True,
-    )
-    INSTANCE_DIFFERS = "instance-differs", ProblemKind(
-        "warning", _CANDIDATE_DIFFERS_ALERT,
-        "a candidate differs from the source in settings that change stored data or who may log in",
-        "kingbus doctor --as USER",
-    )
-    INSTANCE_LACKS_ACCOUNTS = "instance-lacks-accounts", ProblemKind(
-        "warning", _CANDIDATE_DIFFERS_ALERT,
-        "a candidate lacks accounts or grants that applications have at the source",
-        "kingbus instance copy-accounts HOST:PORT --from HOST:PORT --as USER",
-    )
     INSTANCE_STOPS_LATE = "instance-stops-late", ProblemKind(
         "warning", _CONFIGURATION_ALERT,
         "a reboot may stop the node before the database server on its machine",
@@ -985,30 +871,14 @@ class ProblemCode(StrEnum):
         "add read_only = ON to the server's my.cnf",
         cause="a former source that returns takes writes until a guard has closed it",
     )
-    INSTANCE_SUSPECT = "instance-suspect", ProblemKind(
-        "warning", _INSTANCE_LOST_ALERT,
-        "a candidate for promotion may have other rows than the source, so guards do not promote it",
-        "kingbus instance verify HOST:PORT --as USER",
-        is_stored=True,
-        unpromotable_rank=4,
-    )
     SOURCE_SUSPECT = "source-suspect", ProblemKind(
-        "degraded", _SERVERS_DIVERGE_ALERT,
+        "degraded", SERVERS_DIVERGE_ALERT,
         "the source may have lost rows, so guards do not make it writable",
         "kingbus instance verify HOST:PORT --as USER --against HOST:PORT",
         is_stored=True,
     )
-    TRANSACTIONS_KEPT = "transactions-kept", ProblemKind(
-        "degraded", _SERVERS_DIVERGE_ALERT,
-        "a former source has transactions that the relay never received, and that a guard will not roll back",
-        "kingbus source rejoin HOST:PORT --as USER",
-        effect=Effect.CHANGES_ROLE,
-        advice_erases=True,
-        is_stored=True,
-        unpromotable_rank=3,
-    )
     INCIDENT = "incident", ProblemKind(
-        "degraded", _SERVERS_DIVERGE_ALERT,
+        "degraded", SERVERS_DIVERGE_ALERT,
         "the source has logged an INCIDENT event: its binary log lacks changes",
         "rebuild the replicas and make a new backup, then run kingbus source clear-incident",
         "the source's error log says which changes are missing. Rebuild the replicas from the source "
@@ -1231,7 +1101,7 @@ class ProblemCode(StrEnum):
         "once the reserve is full, the relay waits for the archive, and readers get nothing new",
     )
     ARCHIVE_CLEAR = "archive-clear", ProblemKind(
-        "warning", _ARCHIVE_ENCRYPTION_ALERT,
+        "warning", ARCHIVE_ENCRYPTION_ALERT,
         "the members' logs are encrypted but the binlog archive is not",
         "set archive.encrypt.key-file on every member, and restart one at a time",
         "make one key with `openssl rand -hex 32`, and keep a copy outside the cluster. Put it in a file with mode "
@@ -1239,71 +1109,31 @@ class ProblemCode(StrEnum):
         "whoever can read the archive can read every row",
         restarts_member=True,
     )
-    ARCHIVE_KEY = "archive-key", ProblemKind(
-        "warning", _ARCHIVE_ENCRYPTION_ALERT,
-        "a member lacks one of the archive's encryption keys, so it cannot use the files encrypted with that key",
-        "copy the file in archive.encrypt.key-file from a member that has the key",
-        "copy the file in archive.encrypt.key-file from a member that has the key: it is read within a minute. If the "
-        "setting is missing, add it and restart the member",
-        "while this member is the leader, it archives nothing, and stops pulling once the reserve is full",
-    )
-    ARCHIVE_GAP = "archive-gap", ProblemKind(
-        "warning", _ARCHIVE_INCOMPLETE_ALERT,
-        "binlog files are missing in the archive, and no registered backup is newer than that gap",
-        "make a new backup, and register it with kingbus backup note",
-        "make a new backup, as older ones cannot be brought past the gap, and register it: `kingbus backup note "
-        "after-gap --backup FILE`. This warning also ends once the files before the gap are deleted (archive.keep)",
-        cause="the missing binlog files were purged before they were archived, and cannot be fetched from the source",
-    )
-    ARCHIVE_NOT_SHARED = "archive-not-shared", ProblemKind(
-        "warning", _ARCHIVE_INCOMPLETE_ALERT,
-        "the members do not see one archive: another member's has binlog data that this member's lacks",
-        "mount one shared directory at archive.to on every machine, after copying each machine's own files into it",
-        "on each machine that lacks the shared directory, one at a time: stop the node, copy everything in archive.to "
-        "into the shared directory without replacing a file, mount that at archive.to, and start the node. The leader "
-        "then archives again what is missing and still in the log",
-        "a mount is missing, or archive.to names different places. Each leader writes to its own, so none is whole",
-        restarts_member=True,
-    )
-    ARCHIVE_LOST = "archive-lost", ProblemKind(
-        "warning", _ARCHIVE_INCOMPLETE_ALERT,
-        "the archive has lost binlog files that kingbus did not delete, or does not hand out its old files",
-        "put the lost files back, or make a new backup and register it with kingbus backup note",
-        "check the archive's mount, and remove any rule or job that deletes its files: archive.keep does that safely. "
-        "Put the lost files back, with their catalogue entries. Otherwise make a new backup, and register it: "
-        "`kingbus backup note after-loss --backup FILE`. Without GTIDs none can be registered: delete the catalogue "
-        "entries up to the last lost file, and this warning ends two days after the loss",
-        "a lifecycle rule, a deletion by hand, or a missing mount",
-    )
-    BACKUP_INCOMPLETE = "backup-incomplete", ProblemKind(
-        "warning", _ARCHIVE_INCOMPLETE_ALERT,
-        "a noted backup cannot be rolled forward with the binlog files in the log and the archive",
-        "put the missing files back into the archive, or make sure of a newer backup and forget this one",
-        cause="the archive has lost files or has a gap, or the backup is older than the archive or the change to GTIDs",
-    )
-    ARCHIVE_OVER_LIMIT = "archive-over-limit", ProblemKind(
-        "warning", PrometheusAlertRule("KingbusArchiveOverLimit", "1h"),
-        "the binlog archive stays over archive.keep or archive.keep-size, since its old files are needed and cannot be "
-        "deleted",
-        "remove whatever still needs the oldest archived files, as the problem describes, or raise the limit",
-        cause="the relay's log, a registered backup, a point-in-time recovery or a reader still needs the oldest "
-        "archived files",
-    )
-    ARCHIVE_DAMAGED = "archive-damaged", ProblemKind(
-        "degraded", _ARCHIVE_INCOMPLETE_ALERT,
-        "an entry of the archive is unreadable, or `archive verify` has found a damaged file",
-        "move the named objects out of the archive, and a minute later run kingbus archive verify",
-        "move the named objects out of the archive: files that the log still has are archived again within a minute. "
-        "After that: `kingbus archive verify`",
-        "the archive's storage returned different data than was written",
-        breaks_functionality=True,
-    )
     # fmt: on
 
 
-PROBLEM_KINDS_BY_CODE: Final[Mapping[str, ProblemKind]] = {code.value: code.kind for code in ProblemCode}
+_kinds_by_code = {code.value: code.kind for code in ProblemCode}
+
+
+def add_problems(codes: type[CodeWithRow], *, after: Mapping[str, ProblemCode] | None = None) -> None:
+    """Add a feature's rows. The reference lists each after the one before it, or after the core's row in `after`."""
+    global _kinds_by_code  # noqa: PLW0603 - replaced at once, since threads read it
+    order = list(_kinds_by_code)
+    previous = order[-1]
+    for code in codes:
+        assert code not in order, f"{code} has two rows"
+        order.insert(order.index((after or {}).get(code, previous)) + 1, code.value)
+        previous = code
+    kinds = _kinds_by_code | {code.value: code.kind for code in codes}
+    _kinds_by_code = {name: kinds[name] for name in order}
+
+
+def problem_kinds() -> Mapping[str, ProblemKind]:
+    """Return the rows of the core and of all registered features, by code."""
+    load_feature_problems()
+    return _kinds_by_code
 
 
 def get_problem_kind(code: str) -> ProblemKind:
     """Return the row of `code`. A code that this release does not know gets that of a warning without traits."""
-    return PROBLEM_KINDS_BY_CODE.get(code, ProblemCode.MEMBER_WARNS.kind)
+    return problem_kinds().get(code, ProblemCode.MEMBER_WARNS.kind)

@@ -19,7 +19,7 @@ from kingbus.admin.health.site import SEVERITIES, SUCCESSOR_FITNESS_LABEL, Chann
 from kingbus.admin.health.status_rows import receiver_status_by_channel
 from kingbus.admin.status.examiner import ClusterHealthChecker
 from kingbus.base import metrics
-from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, ProblemCode
+from kingbus.base.problems import ProblemCode, problem_kinds
 
 SCRAPE_WAIT_SECONDS_MAX: Final = 0.25
 """How long a Prometheus scrape waits for a new health check of the cluster before it uses the previous result."""
@@ -125,7 +125,7 @@ class HealthMetricsExporter:
         """
         while True:
             await self._wanted.wait()
-            counts = Counter({(code, kind.severity): 0 for code, kind in PROBLEM_KINDS_BY_CODE.items() if kind.alert})
+            counts = Counter({(code, kind.severity): 0 for code, kind in problem_kinds().items() if kind.alert})
             examination = await self._examiner.examine()
             findings = examination.findings
             export_status_summary_metrics(examination.report, findings, time.time())

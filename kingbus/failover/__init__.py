@@ -5,6 +5,7 @@ never run it. A procedure returns a report; its command in `commands/` parses th
 
 | module | contains |
 |---|---|
+| `problems` | its problems and health checks |
 | `fitness` | whether a server could be promoted now |
 | `likeness` | how a candidate's settings and accounts differ from the source's, by a guard's report |
 | `promotion/` | makes a replica the source |

@@ -6,7 +6,10 @@ from typing import Any
 
 import yaml
 
-from kingbus.base.problems import NODE_NOT_READY_ALERT, PROBLEM_KINDS_BY_CODE, SEMI_SYNC_OFF_ADVICE, PrometheusAlertRule
+from kingbus.base.problems import NODE_NOT_READY_ALERT, SEMI_SYNC_OFF_ADVICE, PrometheusAlertRule, problem_kinds
+from kingbus.cli.features import registered
+
+registered()  # the features add their problems
 
 HEAD = """\
 # Alert rules for Prometheus. They expect a scrape job whose name begins with `kingbus`, one for
@@ -26,7 +29,7 @@ _DESCRIPTION = "`kingbus doctor` names what is affected, and says what to do."
 def codes_by_alert() -> dict[PrometheusAlertRule, list[str]]:
     """The codes of the table, by their alert."""
     found: dict[PrometheusAlertRule, list[str]] = {}
-    for code, kind in PROBLEM_KINDS_BY_CODE.items():
+    for code, kind in problem_kinds().items():
         if kind.alert is not None:
             found.setdefault(kind.alert, []).append(code)
     return found
@@ -47,7 +50,7 @@ def _of_problems(alert: PrometheusAlertRule, codes: list[str]) -> dict[str, Any]
     if alert != NODE_NOT_READY_ALERT:
         series += f"\n  unless on (job, instance) ({_CUT_OFF})"
     summary = "{{ $labels.job }}: " + "".join(
-        f'{{{{ if eq $labels.code "{code}" }}}}{PROBLEM_KINDS_BY_CODE[code].description}{{{{ end }}}}' for code in codes
+        f'{{{{ if eq $labels.code "{code}" }}}}{problem_kinds()[code].description}{{{{ end }}}}' for code in codes
     )
     written = WRITTEN.get(alert.name)
     if written is None:
@@ -70,7 +73,7 @@ def _of_problems(alert: PrometheusAlertRule, codes: list[str]) -> dict[str, Any]
 
 def _rule(alert: PrometheusAlertRule, parts: dict[str, str]) -> dict[str, Any]:
     text = parts["description"]
-    if alert in {PROBLEM_KINDS_BY_CODE[code].alert for code in ("no-leader", "commits-wait", "source-stopped")}:
+    if alert in {problem_kinds()[code].alert for code in ("no-leader", "commits-wait", "source-stopped")}:
         text = f"{text} {SEMI_SYNC_OFF_ADVICE}."
     return {
         "alert": alert.name,

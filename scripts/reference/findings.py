@@ -1,6 +1,6 @@
 """The tables of problems and alerts in findings.md; the rest of that page is written by hand."""
 
-from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, ProblemKind
+from kingbus.base.problems import ProblemKind, problem_kinds
 from scripts.reference import alerts
 from scripts.reference.markdown import code, line, table, with_generated
 
@@ -19,7 +19,7 @@ def _problems() -> str:
             _meaning(kind),
             f"`{kind.action}`" if kind.action.startswith("kingbus ") else line(kind.action),
         )
-        for name, kind in PROBLEM_KINDS_BY_CODE.items()
+        for name, kind in problem_kinds().items()
     ]
     return table(("code", "severity", "`doctor` exits", "means", "action"), rows)
 

@@ -6,6 +6,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from kingbus.admin.health.next_step import Plan
 from kingbus.base.pb.command_pb2 import SourceChoice
+from kingbus.cli.features import registered
 from kingbus.failover.guard import readiness, rule
 from kingbus.failover.guard.witness import CommitSafety, SemiSyncEvidence
 from kingbus.failover.promotion.observations import PromotionStepKind
@@ -13,6 +14,8 @@ from kingbus.failover.shared.observations import PromotionRecord
 from kingbus.mysql.servers.facts import ServerDurabilityReport
 from kingbus.relay.state import instances, suspects
 from kingbus.relay.state.failover_obstacles import FailoverObstacle
+
+registered()  # the features add their problems
 
 ADDRESSES: Final = ("db1:3306", "db2:3306", "db3:3306")
 NAMES: Final = ("db1", "db2", "db3")

@@ -14,7 +14,7 @@ from typing import Any
 import httpx
 import pytest
 
-from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, PrometheusAlertRule
+from kingbus.base.problems import PrometheusAlertRule, problem_kinds
 from tests.support import installations, managed_drills, processes
 from tests.support.cluster import KingbusNode, run_kingbus
 from tests.support.printed_commands import assert_complete
@@ -117,7 +117,7 @@ class Operator:
         `severity` is the table's, unless the problem is mild. A fault between the command and the node is not
         `is_exported`.
         """
-        kind = PROBLEM_KINDS_BY_CODE[code]
+        kind = problem_kinds()[code]
         severity = severity or kind.severity
         last: list[dict[str, str]] = []
 
@@ -137,12 +137,12 @@ class Operator:
 
     def sees_in_doctor(self, code: str, *options: str, seconds: float = 60.0) -> Seen:
         """For what only `doctor` with these options can notice."""
-        assert PROBLEM_KINDS_BY_CODE[code].alert is None
+        assert problem_kinds()[code].alert is None
         told = self._in_doctor(code, *options, seconds=seconds)
         SEEN.add(code)
         return Seen(
             code=code,
-            severity=PROBLEM_KINDS_BY_CODE[code].severity,
+            severity=problem_kinds()[code].severity,
             subject=told["subject"],
             text=told["problem"],
             action=told["action"],

@@ -22,8 +22,11 @@ from kingbus.admin.http.page import events, live, routes
 from kingbus.admin.journal.reader import JournalData
 from kingbus.admin.status.examiner import HealthCheckResult
 from kingbus.admin.status.history import HISTORY_SAMPLES_MAX, SAMPLE_INTERVAL_SECONDS, ThroughputAndLagSample
+from kingbus.cli.features import registered
 from tests.support.admin.fakes import audit_words
 from tests.support.health.reports import Facts
+
+registered()  # the features add their problems
 
 DAY = 86400
 NO_PAST: Facts = {

@@ -600,7 +600,7 @@ class CandidateData(Data):
     such a reason cannot be promoted to source.
     """
     redefined_columns: dict[str, list[str]] | None = None
-    """With `read_ddl`, the columns that the server's own logged statements redefine, by `table`, in lower case.
+    """With `read_ddl`, the columns that the server's own logged statements redefine, by `schema.table`, in lower case.
     An empty name stands for all columns.
     """
 

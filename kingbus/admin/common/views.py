@@ -5,7 +5,7 @@ from typing import Literal
 
 from kingbus.admin.api.schema import Data
 from kingbus.admin.health.table import get_problem_severity
-from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, Problem
+from kingbus.base.problems import Problem, problem_kinds
 
 
 class ProblemData(Data):
@@ -49,7 +49,7 @@ def describe_problems(raised: Iterable[Problem], member: str = "") -> list[Probl
             text=each.text,
             action=each.advice or each.action,
             step=each.action,
-            effect=(each.effect or PROBLEM_KINDS_BY_CODE[each.code].effect).value,
+            effect=(each.effect or problem_kinds()[each.code].effect).value,
             advice_erases=each.advice_erases,
             step_if_unsafe=each.action_if_unsafe,
             is_cause_unknown=each.is_cause_unknown,

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from kingbus.base.api_types import SyncerStatusData
-from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, Need, Problem, Remedy, Severity
+from kingbus.base.problems import Need, Problem, Remedy, Severity, problem_kinds
 from kingbus.mysql.protocol.providers import Hosting, Provider, identify_provider
 
 
@@ -32,6 +32,6 @@ def pick_remedy(remedies: Sequence[Remedy], source: SyncerStatusData, assumed: N
 
 def get_problem_severity(problem: Problem) -> Severity:
     """Return the severity of a problem: "warning" if it is marked as only a warning, and otherwise the default for its
-    code. The code must be in `PROBLEM_KINDS_BY_CODE`.
+    code. The code must be in `problem_kinds`.
     """
-    return "warning" if problem.is_only_warning else PROBLEM_KINDS_BY_CODE[problem.code].severity
+    return "warning" if problem.is_only_warning else problem_kinds()[problem.code].severity

@@ -111,12 +111,13 @@ def _judge_server(code: str, address: str, source: SyncerStatusData, *, is_stead
     if row is None:
         return OBSOLETE if is_steady else ""
     answers = bool(row.get("version")) and row.get("verdict") != "unreachable"
-    if code == ProblemCode.INSTANCE_UNFIT:
+    kind = get_problem_kind(code)
+    if kind.ends_once == "promotable":
         if not row["may_promote"] and is_steady:
             return OBSOLETE
         is_well = bool(row.get("promotable"))
-    elif code == ProblemCode.INSTANCE_DOWN:
+    elif kind.ends_once == "answering":
         is_well = answers
     else:
-        is_well = (answers and is_steady) or get_problem_kind(code).is_stored
+        is_well = (answers and is_steady) or kind.is_stored
     return OVER if is_well else ""

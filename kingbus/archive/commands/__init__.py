@@ -11,6 +11,7 @@
 from typing import TYPE_CHECKING
 
 from kingbus.archive.commands.config_checks import find_google_file_problems, find_key_warnings
+from kingbus.base.feature_problems import register_problems
 from kingbus.cli.command_line import CommandLine
 
 if TYPE_CHECKING:
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
 
 
 def register(line: CommandLine) -> None:
+    register_problems("kingbus.archive.problems")
     archive = line.add_group("archive", "The archive of closed binlog files.", before="storage")
     archive.add("kingbus.archive.commands.commands", "status list:list_files decrypt keys import:import_files verify")
     archive.list_in_help({"Inspect the archive": "status list verify keys", "Move files in or out": "import decrypt"})

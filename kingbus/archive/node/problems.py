@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from kingbus.archive.node.keep_policy import RetentionLimitExceededReport
-from kingbus.base.problems import Effect, Problem, ProblemCode
+from kingbus.archive.problems import ArchiveProblem
+from kingbus.base.problems import Effect, Problem
 from kingbus.base.texts import format_count_with_noun, quote_shell_word
 
 NAMES_SHOWN_MAX: Final = 5
@@ -22,7 +23,7 @@ def build_over_limit_problem(excess: RetentionLimitExceededReport) -> Problem:
     """
     cause, action, advice = _describe_cause_and_action(excess)
     return Problem(
-        code=ProblemCode.ARCHIVE_OVER_LIMIT,
+        code=ArchiveProblem.ARCHIVE_OVER_LIMIT,
         text=f"the archive is {format_count_with_noun(excess.excess_file_count, 'file')} "
         f"over its limit, because {cause}",
         action=action,
@@ -95,17 +96,17 @@ def build_not_shared_problem(location: str, members: Sequence[str], *, is_direct
     """Say that this node's archive lacks what the named members have in theirs."""
     text = f"its archive {location} is not that of {', '.join(members)}, which has binlog data that this one lacks"
     if is_directory:
-        return Problem(code=ProblemCode.ARCHIVE_NOT_SHARED, text=text)
+        return Problem(code=ArchiveProblem.ARCHIVE_NOT_SHARED, text=text)
     action = "copy the missing objects into one bucket, and give every member the same archive.to and archive.endpoint"
     advice = f"{action}. Replace no object that is there, and then restart one member at a time"
-    return Problem(code=ProblemCode.ARCHIVE_NOT_SHARED, text=text, action=action, advice=advice)
+    return Problem(code=ArchiveProblem.ARCHIVE_NOT_SHARED, text=text, action=action, advice=advice)
 
 
 def build_lost_problem(location: str, count: int, oldest: str) -> Problem:
     """Say that files are gone. `oldest` is the first one's name, or "" if its catalogue entry is gone too."""
     which = f", beginning with {oldest}" if oldest else " at its beginning"
     return Problem(
-        code=ProblemCode.ARCHIVE_LOST,
+        code=ArchiveProblem.ARCHIVE_LOST,
         text=f"the archive {location} has lost {format_count_with_noun(count, 'binlog file')}{which}, which kingbus "
         "did not delete and the log no longer has",
     )
@@ -115,7 +116,7 @@ def build_unreadable_problem(error: str) -> Problem:
     """Say that the store has an old file, but does not hand it out."""
     action = "make the archive's old files readable again: restore them from a cold storage class, or allow reading"
     return Problem(
-        code=ProblemCode.ARCHIVE_LOST,
+        code=ArchiveProblem.ARCHIVE_LOST,
         text=f"the archive's old binlog files cannot be read: {error}",
         action=action,
         advice=f"{action}. Remove the lifecycle rule that has moved them. `kingbus archive verify` names the files",
@@ -129,7 +130,7 @@ def build_incomplete_backups_problem(names: Sequence[str]) -> Problem:
         shown += f" and {len(names) - NAMES_SHOWN_MAX} more"
     forget = f"`kingbus backup forget {quote_shell_word(names[0])}`"
     return Problem(
-        code=ProblemCode.BACKUP_INCOMPLETE,
+        code=ArchiveProblem.BACKUP_INCOMPLETE,
         text=f"the noted {'backups' if names[1:] else 'backup'} {shown} cannot be rolled forward with the binlog "
         "files in the log and the archive",
         action=f"put the missing files back into the archive, or make sure of a newer backup and run {forget}",

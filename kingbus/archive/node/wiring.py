@@ -31,6 +31,7 @@ from kingbus.archive.node.problems import (
 from kingbus.archive.node.reads import ArchiveReaderTracker, ReadTrackingStore
 from kingbus.archive.node.refetch import Refetcher
 from kingbus.archive.node.sharing import SharingCheck
+from kingbus.archive.problems import ArchiveProblem
 from kingbus.archive.store import Store
 from kingbus.archive.stores.directory import DirectoryStore
 from kingbus.archive.stores.encrypting_store import EncryptingStore
@@ -272,7 +273,7 @@ class ArchiveComponents:
         Failed uploads are not reported here.
         """
         if self.archiver.key_error:
-            yield Problem(code=ProblemCode.ARCHIVE_KEY, text=self.archiver.key_error)
+            yield Problem(code=ArchiveProblem.ARCHIVE_KEY, text=self.archiver.key_error)
         yield from self._self_check_problems()
         if (excess := self._housekeeping.persistent_over_limit_report) is not None:
             yield build_over_limit_problem(excess)

@@ -13,6 +13,7 @@
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from kingbus.base.feature_problems import register_problems
 from kingbus.cli.command_line import CommandLine
 
 if TYPE_CHECKING:
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
 
 def register(line: CommandLine) -> None:
+    register_problems("kingbus.failover.problems")
     source = line.group("source")
     source.add("kingbus.failover.commands.records", "reseeded", before="clear-incident")
     source.add("kingbus.failover.commands.records", "clear-failures", before="status")

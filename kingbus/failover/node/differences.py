@@ -5,9 +5,10 @@ from typing import Any, Final
 
 import trio
 
-from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.problems import Problem
 from kingbus.base.texts import escape_and_truncate, quote_shell_word
 from kingbus.failover.likeness import CandidateComparison
+from kingbus.failover.problems import FailoverProblem
 
 _VALID_SECONDS: Final = 5.0
 _GUARDS_MAX: Final = 32
@@ -34,11 +35,11 @@ class CandidateDifferences:
         if found.settings:
             remedy = escape_and_truncate(found.remedy, _TEXT_CHARS_MAX)
             text = escape_and_truncate(found.text, _TEXT_CHARS_MAX)
-            yield Problem(code=ProblemCode.INSTANCE_DIFFERS, subject=address, text=text, action=remedy)
+            yield Problem(code=FailoverProblem.INSTANCE_DIFFERS, subject=address, text=text, action=remedy)
         if found.account_gaps:
             replica, primary = quote_shell_word(address), quote_shell_word(source)
             yield Problem(
-                code=ProblemCode.INSTANCE_LACKS_ACCOUNTS,
+                code=FailoverProblem.INSTANCE_LACKS_ACCOUNTS,
                 subject=address,
                 text=f"{address} lacks accounts or grants of {source}, so applications may be refused after a "
                 f"failover: {escape_and_truncate(found.account_gaps, _TEXT_CHARS_MAX)}",

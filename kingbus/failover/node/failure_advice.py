@@ -4,8 +4,9 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from kingbus.base.pb.command_pb2 import GuardFailure, SourceChoice
-from kingbus.base.problems import CLEAR_FAILURES_COMMAND, Problem, ProblemCode
+from kingbus.base.problems import Problem
 from kingbus.base.texts import format_source_rejoin_command
+from kingbus.failover.problems import CLEAR_FAILURES_COMMAND, FailoverProblem
 from kingbus.relay.state.guard_failures import Task
 from kingbus.relay.state.instances import ROLE_SOURCE, DatabaseInstance
 
@@ -44,7 +45,7 @@ def _describe_hook(failure: GuardFailure, source: str) -> Problem:
     why = failure.reason or f"no guard has reported the end of its hook within {HOOK_SECONDS_MAX} s"
     move = f"move the applications to {source}, as the guards' --hook would"
     return Problem(
-        code=ProblemCode.HOOK_FAILED,
+        code=FailoverProblem.HOOK_FAILED,
         subject=source,
         text=f"applications may still use the former source: after the promotion of {failure.address}, {why}",
         action=f"{move}, then run {CLEAR_FAILURES_COMMAND}",
@@ -56,7 +57,7 @@ def _describe_hook(failure: GuardFailure, source: str) -> Problem:
 def _describe_full_volume(failure: GuardFailure, entry: DatabaseInstance) -> Problem:
     action = f"free space on the volume of the data directory of {failure.address}, or enlarge it"
     return Problem(
-        code=ProblemCode.VOLUME_FULL,
+        code=FailoverProblem.VOLUME_FULL,
         subject=failure.address,
         text=f"the data volume of {failure.address} is full: {failure.reason}",
         action=action,
@@ -68,7 +69,7 @@ def _describe_full_volume(failure: GuardFailure, entry: DatabaseInstance) -> Pro
 def _describe_rejoin(failure: GuardFailure) -> Problem:
     rejoin = format_source_rejoin_command(failure.address)
     return Problem(
-        code=ProblemCode.REJOIN_REFUSED,
+        code=FailoverProblem.REJOIN_REFUSED,
         subject=failure.address,
         text=f"a guard could not make {failure.address} a replica: {failure.reason}",
         action=failure.hint or f"remove that cause, then run {rejoin}",
@@ -80,7 +81,7 @@ def _describe_step(failure: GuardFailure) -> Problem:
     verb = _VERBS.get(failure.task, "finish its work at {}").format(failure.address)
     action = failure.hint or "remove that cause; the guard then tries again"
     return Problem(
-        code=ProblemCode.GUARD_FAILED,
+        code=FailoverProblem.GUARD_FAILED,
         subject=failure.address,
         text=f"a guard could not {verb}: {failure.reason}",
         action=action,

@@ -17,7 +17,7 @@ from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import GuardFailure, SourceChoice, SourceConfig
-from kingbus.base.problems import Effect, Problem, ProblemCode, get_problem_kind
+from kingbus.base.problems import Effect, Problem, get_problem_kind
 from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.base.texts import (
     escape_and_truncate,
@@ -38,6 +38,7 @@ from kingbus.failover.node.differences import CandidateDifferences
 from kingbus.failover.node.stopped_replicas import ReplicaSight, StoppedReplicas, describe_stopped_replica
 from kingbus.failover.node.suspect_advice import REBUILD_FROM_DUMP, Completeness, possible_row_loss_problem
 from kingbus.failover.node.suspects import PossibleRowLossOperations
+from kingbus.failover.problems import FailoverProblem
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.errors import SourceBusyError, SourceUnreachableError
@@ -473,11 +474,11 @@ class DatabaseServerMonitor:
         is_replaced = bool(identity) and entry.identity not in {"", identity}
         is_former = entry.role == ROLE_FORMER_SOURCE
         if is_replaced and is_former and choice is not None and identity == choice.server_uuid:
-            code, state = ProblemCode.INSTANCE_REPLACED, f"leads to the source {choice.address} now"
+            code, state = FailoverProblem.INSTANCE_REPLACED, f"leads to the source {choice.address} now"
         elif (is_by_position or (is_former and self._is_managed)) and is_replaced:
-            code, state = ProblemCode.INSTANCE_REPLACED, f"is another server now: {identity}, not {entry.identity}"
+            code, state = FailoverProblem.INSTANCE_REPLACED, f"is another server now: {identity}, not {entry.identity}"
         elif is_by_position and is_down and is_former:
-            code, state = ProblemCode.INSTANCE_DOWN, "is a former source, and does not answer"
+            code, state = FailoverProblem.INSTANCE_DOWN, "is a former source, and does not answer"
         else:
             return None
         remove = f"kingbus instance remove {quote_shell_word(entry.address)}"
@@ -493,7 +494,7 @@ class DatabaseServerMonitor:
         seen.not_promotable_since = min(seen.not_promotable_since, now) if is_unfit else math.inf
         if now - seen.not_promotable_since >= DOWN_REPORT_DELAY_SECONDS:
             yield Problem(
-                code=ProblemCode.INSTANCE_UNFIT,
+                code=FailoverProblem.INSTANCE_UNFIT,
                 subject=entry.address,
                 text=f"the replica {entry.address} could not be promoted if the source "
                 f"failed: {escape_and_truncate(found.reason, 500)}",
@@ -664,7 +665,7 @@ def _should_replicate(entry: DatabaseInstance) -> bool:
 
 def _build_unapproved_address_problem(address: str) -> Problem:
     return Problem(
-        code=ProblemCode.INSTANCE_UNFIT,
+        code=FailoverProblem.INSTANCE_UNFIT,
         subject=address,
         text=f"the guards do not watch the database server {address}, because no "
         "administrator has approved its address",
@@ -698,7 +699,7 @@ def _build_server_down_problem(
         action += f" with read_only=ON, then run `{format_source_rejoin_command(entry.address)}`"
         effect = Effect.CHANGES_ROLE
     return Problem(
-        code=ProblemCode.INSTANCE_DOWN,
+        code=FailoverProblem.INSTANCE_DOWN,
         subject=entry.address,
         text=f"{entry.address}, a {entry.role.replace('-', ' ')}, {state}",
         cause=found.reason,
@@ -727,7 +728,7 @@ def _find_problems_needing_operator(entry: DatabaseInstance, identity: str, *, h
             f"the server has all data: `{add}`"
         )
         yield Problem(
-            code=ProblemCode.INSTANCE_REPLACED,
+            code=FailoverProblem.INSTANCE_REPLACED,
             subject=address,
             text=f"{address} {what if is_stranger else 'was wiped'}; the guards will not change this database server",
             action=action,
@@ -739,7 +740,7 @@ def _find_problems_needing_operator(entry: DatabaseInstance, identity: str, *, h
     elif entry.held:
         rejoin = format_source_rejoin_command(address)
         yield Problem(
-            code=ProblemCode.TRANSACTIONS_KEPT,
+            code=FailoverProblem.TRANSACTIONS_KEPT,
             subject=address,
             text=entry.held if address in entry.held else f"{address}: {entry.held}",
             action=rejoin,

@@ -5,12 +5,11 @@ from dataclasses import replace
 from typing import Final, assert_never
 
 from kingbus.admin.api.schema import time_text
-from kingbus.base.problems import (
+from kingbus.base.problems import Effect, Problem, ProblemCode
+from kingbus.failover.problems import (
     AWAIT_COOL_DOWN_ACTION,
     LIST_INSTANCES_COMMAND,
-    Effect,
-    Problem,
-    ProblemCode,
+    FailoverProblem,
     with_promotion_by_hand,
 )
 from kingbus.mysql.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
@@ -55,7 +54,7 @@ def list_obstacle_problems(source: str, obstacle: FailoverObstacle, *, failed_ov
             yield replace(found, action="let the relay catch up with the source; if that is gone, promote by hand")
         case Kind.COOL_DOWN:
             text = f"the cool-down after the last failover ends at {time_text(failed_over_at + obstacle.seconds)}"
-            yield Problem(code=ProblemCode.COOL_DOWN, subject=source, text=text)
+            yield Problem(code=FailoverProblem.COOL_DOWN, subject=source, text=text)
             yield _offer_promotion(replace(found, effect=Effect.WAITS), AWAIT_COOL_DOWN_ACTION)
         case Kind.NO_CANDIDATE | Kind.OTHER:
             yield replace(found, action=LIST_INSTANCES_COMMAND)

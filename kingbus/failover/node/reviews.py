@@ -15,9 +15,10 @@ from kingbus.admin.channels.stored_source import require_chosen_source
 from kingbus.admin.common.operation import LeaderRoute
 from kingbus.base.pb import command_pb2
 from kingbus.base.pb.command_pb2 import SourceChoice
-from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.problems import Problem
 from kingbus.base.texts import escape_to_one_line, format_source_rejoin_command
 from kingbus.failover.node.models import EVENTS_MAX
+from kingbus.failover.problems import FailoverProblem
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.records import SourceChoiceStore
@@ -25,9 +26,9 @@ from kingbus.relay.state import leftovers
 
 REVIEW_PATH: Final = "/binlog/syncer/review"
 _CODES: Final = {
-    leftovers.EVENTS: ProblemCode.PROMOTION_EVENTS,
-    leftovers.SETTINGS: ProblemCode.PROMOTION_SETTINGS,
-    leftovers.ACCOUNTS: ProblemCode.PROMOTION_ACCOUNTS,
+    leftovers.EVENTS: FailoverProblem.PROMOTION_EVENTS,
+    leftovers.SETTINGS: FailoverProblem.PROMOTION_SETTINGS,
+    leftovers.ACCOUNTS: FailoverProblem.PROMOTION_ACCOUNTS,
 }
 
 
@@ -191,7 +192,7 @@ def list_leftover_problems(choice: SourceChoice) -> Iterator[Problem]:
             rejoin = format_source_rejoin_command(each.former)
             action = f"when {each.former} is back, `{rejoin}` saves what only it has; to go on without that: `{accept}`"
             yield Problem(
-                code=ProblemCode.PROMOTION_COMMITS,
+                code=FailoverProblem.PROMOTION_COMMITS,
                 subject=each.former,
                 text=escape_to_one_line(text),
                 action=action if each.former_identity else accept,

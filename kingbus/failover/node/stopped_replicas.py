@@ -10,9 +10,10 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus.base.pb.command_pb2 import GuardFailure
-from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.problems import Problem
 from kingbus.base.texts import escape_and_truncate
 from kingbus.failover.fitness import channel_connects_to
+from kingbus.failover.problems import FailoverProblem
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.replica_status import ReplicaStatus, ReplicationThreadError
 from kingbus.relay.state.guard_failures import Task
@@ -82,7 +83,7 @@ def _find_error(link: ReplicaStatus) -> ReplicationThreadError:
 def describe_stopped_replica(failure: GuardFailure, *, rebuild: str) -> Problem:
     """Build the problem for a record. `rebuild` is the command that seeds the server, if the site can do that."""
     return Problem(
-        code=ProblemCode.INSTANCE_STOPPED,
+        code=FailoverProblem.INSTANCE_STOPPED,
         subject=failure.address,
         text=f"the replica {failure.address} does not replicate, so its rows get older: {failure.reason}",
         action=failure.hint,

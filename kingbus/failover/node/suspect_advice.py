@@ -17,6 +17,7 @@ from kingbus.base.texts import (
     quote_shell_word,
 )
 from kingbus.failover.fitness import format_reseed_command
+from kingbus.failover.problems import FailoverProblem
 from kingbus.relay.state.instances import ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
 from kingbus.relay.state.suspects import SuspicionKind, classify_suspicion
 
@@ -108,7 +109,7 @@ def possible_row_loss_problem(
     else:
         text += "" if is_lacking else "; it is unknown whether it has all transactions of the relay"
         action, advice, effect, erases = _advise_other_choice(usable, completeness)
-    code = ProblemCode.SOURCE_SUSPECT if is_source else ProblemCode.INSTANCE_SUSPECT
+    code = ProblemCode.SOURCE_SUSPECT if is_source else FailoverProblem.INSTANCE_SUSPECT
     return Problem(
         code=code, subject=entry.address, text=text, action=action, advice=advice, effect=effect, advice_erases=erases
     )

@@ -6,6 +6,7 @@ from typing import Final
 from kingbus.base.api_types import SyncerStatusData
 from kingbus.base.errors import UnacceptedRiskError
 from kingbus.base.problems import ProblemCode
+from kingbus.failover.problems import FailoverProblem
 from kingbus.mysql.servers.behaviour.differences import (
     describe_differences,
     describe_remedy,
@@ -53,8 +54,8 @@ def list_undone(status: SyncerStatusData, *, accepts_settings: bool) -> list[str
     codes = {each["code"] for each in status["problems"]}
     harmful = _SILENT_DIFFERENCES.union(each.name for each in HANDED_OVER)
     is_left = {
-        "scheduled events": ProblemCode.PROMOTION_EVENTS in codes,
-        "accounts": ProblemCode.PROMOTION_ACCOUNTS in codes,
+        "scheduled events": FailoverProblem.PROMOTION_EVENTS in codes,
+        "accounts": FailoverProblem.PROMOTION_ACCOUNTS in codes,
         "settings": not (accepts_settings or harmful.isdisjoint(status["changed_settings"])),
     }
     return [name for name, value in is_left.items() if value]

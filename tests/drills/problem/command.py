@@ -32,7 +32,8 @@ from fnmatch import fnmatchcase
 
 import pytest
 
-from kingbus.base.problems import PROBLEM_KINDS_BY_CODE
+from kingbus.base.problems import problem_kinds
+from kingbus.cli.features import registered
 from scripts.runner import environment
 from scripts.runner.summary import conclude
 from tests.support.drill_results import DRILLS, Results, declared
@@ -43,12 +44,13 @@ def main(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
     parser.add_argument("codes", nargs="*", default=["*"], help="codes or patterns (default: all)")
     parser.add_argument("--managed", action="store_true", help="at a relay-only site in front of a managed server")
     options = parser.parse_args(words)
+    registered()  # the features add their problems
     patterns = options.codes
     for pattern in patterns:
-        if not any(fnmatchcase(code, pattern) for code in PROBLEM_KINDS_BY_CODE):
+        if not any(fnmatchcase(code, pattern) for code in problem_kinds()):
             parser.error(f"no code matches {pattern}")
     environment.fetch("modern", "mariadb", "prometheus", "strace")
-    codes = [code for code in PROBLEM_KINDS_BY_CODE if any(fnmatchcase(code, each) for each in patterns)]
+    codes = [code for code in problem_kinds() if any(fnmatchcase(code, each) for each in patterns)]
     drills, results = declared(is_managed=options.managed), Results()
     impossible = {code: IMPOSSIBLE[code] for code in codes if options.managed and code in IMPOSSIBLE}
     codes = [code for code in codes if code not in impossible]

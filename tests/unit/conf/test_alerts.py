@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kingbus.base.problems import PROBLEM_KINDS_BY_CODE
+from kingbus.base.problems import problem_kinds
 from scripts.reference import alerts as generated
 from tests.support import installations
 
@@ -348,7 +348,7 @@ def test_each_prometheus_alert_fires_only_for_its_own_fault_scenario(tmp_path: P
 def test_problem_reported_by_all_nodes_fires_its_alert_once(tmp_path: Path) -> None:
     """Although all nodes report it. Each code is a cluster of its own here."""
     series, wanted = [], {}
-    for code, kind in PROBLEM_KINDS_BY_CODE.items():
+    for code, kind in problem_kinds().items():
         if kind.alert is not None:
             problem = f'job="{code}",code="{code}",severity="{kind.severity}"'
             series += [f'kingbus_problem{{{problem},instance="{node}"}}' for node in NODES]
@@ -408,7 +408,7 @@ def test_blocked_commits_raise_a_critical_alert_within_seconds(tmp_path: Path) -
     node = 'job="kingbus",instance="n1"'
     series = {f"kingbus_raft_has_leader{{{node}}}": "0x64", WATCHED[0]: "1x64"}
     for code in names:
-        series[f'kingbus_problem{{{node},code="{code}",severity="{PROBLEM_KINDS_BY_CODE[code].severity}"}}'] = "1x64"
+        series[f'kingbus_problem{{{node},code="{code}",severity="{problem_kinds()[code].severity}"}}'] = "1x64"
     firing = [
         {
             "expr": 'count by (code, alertname) (ALERTS{alertstate="firing",code!=""})',

@@ -5,36 +5,31 @@ Every problem keeps its own code for scripts, metrics and alerts. People are sho
 effects; see `finding.condense_findings_for_display`.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import Final
 
 from kingbus.admin.health.checks.clocks import describe_wrong_clocks
 from kingbus.admin.health.checks.finding import CauseLink, Finding
 from kingbus.admin.health.checks.members import members_with_another_log
 from kingbus.admin.health.quorum import RaftQuorumStatus
-from kingbus.admin.health.report import ClusterHealthReport, get_receiver_error_code, read_obstacle_kind
+from kingbus.admin.health.report import ClusterHealthReport, get_receiver_error_code
 from kingbus.admin.health.status_rows import (
     build_member_table_rows,
-    build_replica_display_names,
     receiver_status_by_channel,
     source_subject,
 )
 from kingbus.admin.health.subjects import CLUSTER_SUBJECT, Subject, SubjectKind
 from kingbus.base.api_types import SyncerStatusData
 from kingbus.base.problems import ProblemCode
-from kingbus.relay.state.failover_obstacles import FailoverObstacleKind
 
-_NO_FAILOVER_CANDIDATE_TEXT: Final = "no other server could replace a dead source"
-_UNPROMOTABLE_SERVER_CODES: Final = sorted(
-    (code for code in ProblemCode if code.kind.unpromotable_rank), key=lambda code: code.kind.unpromotable_rank
-)
-"""The problem codes that explain why a database server cannot be promoted if the source fails."""
-
-_CauseAndEffect = tuple[Finding | None, Finding | None, str]
+CauseAndEffect = tuple[Finding | None, Finding | None, str]
 """A link between two findings, as a tuple of the consequence, its cause, and the text about the consequence that is
 shown after the cause.
 """
+FEATURE_LINKS: list[
+    Callable[[ClusterHealthReport, str, SyncerStatusData, Sequence[Finding]], Iterable[CauseAndEffect]]
+] = []
+"""The features' functions that find links within one channel."""
 
 
 def link_problems_to_causes(report: ClusterHealthReport, findings: Sequence[Finding]) -> list[Finding]:
@@ -44,7 +39,7 @@ def link_problems_to_causes(report: ClusterHealthReport, findings: Sequence[Find
     links = [*_find_effects_of_different_logs(report, findings), *_find_effects_of_lost_leader(report, findings)]
     for channel, source in receiver_status_by_channel(report).items():
         links += _find_effects_of_source_faults(source, channel, findings)
-        links += _find_effects_of_server_faults(report, channel, source, findings)
+        links += (link for find in FEATURE_LINKS for link in find(report, channel, source, findings))
     links += _find_effects_of_starvation(findings)
     links += _find_effects_of_wrong_clocks(report, findings)
     follows: dict[Finding, CauseLink] = {}
@@ -54,7 +49,7 @@ def link_problems_to_causes(report: ClusterHealthReport, findings: Sequence[Find
     return [replace(each, follows=follows.get(each)) for each in findings]
 
 
-def _get_finding(findings: Sequence[Finding], subject: Subject, *codes: str) -> Finding | None:
+def get_finding(findings: Sequence[Finding], subject: Subject, *codes: str) -> Finding | None:
     """Return the finding of the node or server `subject` that has one of `codes`, preferring earlier codes. Return None
     if there is no such problem.
     """
@@ -64,27 +59,25 @@ def _get_finding(findings: Sequence[Finding], subject: Subject, *codes: str) -> 
 
 def _find_effects_of_different_logs(
     report: ClusterHealthReport, findings: Sequence[Finding]
-) -> Iterator[_CauseAndEffect]:
+) -> Iterator[CauseAndEffect]:
     """Yield links from members that do not reach each other to the difference between their logs."""
-    cause = _get_finding(findings, CLUSTER_SUBJECT, ProblemCode.LOGS_DIFFER)
+    cause = get_finding(findings, CLUSTER_SUBJECT, ProblemCode.LOGS_DIFFER)
     for name in (report["node"]["name"], *members_with_another_log(report)) if cause else ():
         member = Subject(SubjectKind.MEMBER, name)
-        yield _get_finding(findings, member, ProblemCode.NODE_CUT_OFF, ProblemCode.MEMBER_SILENT), cause, ""
+        yield get_finding(findings, member, ProblemCode.NODE_CUT_OFF, ProblemCode.MEMBER_SILENT), cause, ""
 
 
-def _find_effects_of_wrong_clocks(
-    report: ClusterHealthReport, findings: Sequence[Finding]
-) -> Iterator[_CauseAndEffect]:
+def _find_effects_of_wrong_clocks(report: ClusterHealthReport, findings: Sequence[Finding]) -> Iterator[CauseAndEffect]:
     for name in describe_wrong_clocks(report):
         member = Subject(SubjectKind.MEMBER, name)
-        cut_off = _get_finding(findings, member, ProblemCode.NODE_CUT_OFF, ProblemCode.MEMBER_SILENT)
-        yield cut_off, _get_finding(findings, member, ProblemCode.CLOCK_DIFFERS), "it is cut off from the other members"
+        cut_off = get_finding(findings, member, ProblemCode.NODE_CUT_OFF, ProblemCode.MEMBER_SILENT)
+        yield cut_off, get_finding(findings, member, ProblemCode.CLOCK_DIFFERS), "it is cut off from the other members"
 
 
-def _find_effects_of_starvation(findings: Sequence[Finding]) -> Iterator[_CauseAndEffect]:
+def _find_effects_of_starvation(findings: Sequence[Finding]) -> Iterator[CauseAndEffect]:
     """Yield links to a member's lack of CPU time from the problems whose advice would blame a disk or the network."""
     for starved in (each for each in findings if each.code == ProblemCode.MEMBER_STARVED):
-        cause = _get_finding(findings, starved.subject, ProblemCode.CPU_LIMITED) or starved
+        cause = get_finding(findings, starved.subject, ProblemCode.CPU_LIMITED) or starved
         if cause is not starved:
             yield starved, cause, "it is starved of CPU time"
         for each in findings:
@@ -94,7 +87,7 @@ def _find_effects_of_starvation(findings: Sequence[Finding]) -> Iterator[_CauseA
                 yield each, cause, f"commits wait at the {each.subject}"
 
 
-def _find_effects_of_lost_leader(report: ClusterHealthReport, findings: Sequence[Finding]) -> Iterator[_CauseAndEffect]:
+def _find_effects_of_lost_leader(report: ClusterHealthReport, findings: Sequence[Finding]) -> Iterator[CauseAndEffect]:
     """While the cluster has no leader, yield links from the resulting problems to that cause: commits that wait at the
     source, and down members if the majority is lost.
     """
@@ -120,61 +113,16 @@ def _find_effects_of_lost_leader(report: ClusterHealthReport, findings: Sequence
 
 def _find_effects_of_source_faults(
     source: SyncerStatusData, channel: str, findings: Sequence[Finding]
-) -> Iterator[_CauseAndEffect]:
-    """Yield links from two kinds of consequences to the source's fault that causes them: commits that wait for
-    semi-sync, and an automatic failover that would not work.
-    """
+) -> Iterator[CauseAndEffect]:
+    """Yield links from commits that wait for semi-sync to the source's fault that causes this."""
     name = source_subject(source, channel)
-    stopped = _get_finding(findings, name, ProblemCode.SOURCE_STOPPED)
+    stopped = get_finding(findings, name, ProblemCode.SOURCE_STOPPED)
     if source["status"] != "running":
-        cause = stopped or _get_finding(findings, name, get_receiver_error_code(source), ProblemCode.SOURCE_ERROR)
+        cause = stopped or get_finding(findings, name, get_receiver_error_code(source), ProblemCode.SOURCE_ERROR)
         for each in findings:
             if (each.code, each.subject) == (ProblemCode.COMMITS_WAIT, name) and not each.is_reported:
                 yield each, cause, each.problem
-    elif unheard := _get_finding(findings, name, ProblemCode.FOUNDER_UNHEARD):
-        waiting = _get_finding(findings, name, ProblemCode.COMMITS_WAIT)
+    elif unheard := get_finding(findings, name, ProblemCode.FOUNDER_UNHEARD):
+        waiting = get_finding(findings, name, ProblemCode.COMMITS_WAIT)
         if waiting is not None and waiting.action == unheard.action:
             yield waiting, unheard, "commits wait at the source"
-
-    unready, readiness = _get_finding(findings, name, ProblemCode.FAILOVER_UNREADY), source.get("failover")
-    if unready is None or not (readiness and readiness["guards"]):
-        # If no guard (`kingbus source guard`) is running, the unavailable failover is a problem of its own, and not a
-        # consequence of another fault.
-        return
-    yield unready, stopped, ""
-    kind = read_obstacle_kind(source)
-    if kind is FailoverObstacleKind.NO_CANDIDATE:
-        causes = [
-            _get_finding(findings, Subject(SubjectKind.SERVER, row["address"], channel), *_UNPROMOTABLE_SERVER_CODES)
-            for row in source.get("instances", ())
-            if row["may_promote"] and row["role"] != "source"
-        ]
-        if causes and all(causes):
-            yield unready, causes[0], _NO_FAILOVER_CANDIDATE_TEXT
-    else:
-        alike = (
-            each for each in findings if each is not unready and (each.subject, each.action) == (name, unready.action)
-        )
-        is_isolated = kind is FailoverObstacleKind.NO_CONTACT and source["status"] == "running"
-        code = ProblemCode.SOURCE_UNREACHABLE if is_isolated else ProblemCode.COOL_DOWN
-        cause = _get_finding(findings, name, code) or next(alike, None)
-        yield (unready, cause, "a dead source would not be replaced by an automatic failover")
-
-
-def _find_effects_of_server_faults(
-    report: ClusterHealthReport, channel: str, source: SyncerStatusData, findings: Sequence[Finding]
-) -> Iterator[_CauseAndEffect]:
-    """Yield (consequence, cause, text) links between findings of the same database server.
-    For example, a replica's missing connection is a consequence of that server being down.
-    """
-    status, names = report["cluster_status"], build_replica_display_names(report)
-    absent = status["away"] if status else ()
-    away = {each["uuid"]: each for each in absent if each["channel"] == channel}
-    for row in source.get("instances", ()):
-        name = Subject(SubjectKind.SERVER, row["address"], channel)
-        kept = _get_finding(findings, name, ProblemCode.TRANSACTIONS_KEPT)
-        yield _get_finding(findings, name, ProblemCode.NOT_REJOINED), kept, ""
-        if row["identity"] in away:
-            missed = _get_finding(findings, names.subject_of(away[row["identity"]]), ProblemCode.REPLICA_AWAY)
-            causes = ProblemCode.INSTANCE_DOWN, ProblemCode.INSTANCE_REPLACED, ProblemCode.INSTANCE_STOPPED
-            yield missed, _get_finding(findings, name, *causes), ""

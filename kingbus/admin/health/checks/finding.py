@@ -13,7 +13,6 @@ from kingbus.admin.health.report import ClusterHealthReport
 from kingbus.admin.health.subjects import Subject, SubjectKind
 from kingbus.base.api_types import MeasuresData, ProblemData
 from kingbus.base.problems import (
-    PROBLEM_KINDS_BY_CODE,
     Effect,
     Need,
     ProblemCode,
@@ -21,6 +20,7 @@ from kingbus.base.problems import (
     Remedy,
     Severity,
     get_problem_kind,
+    problem_kinds,
 )
 from kingbus.base.texts import add_channel_option_to_commands
 
@@ -197,9 +197,9 @@ def build_finding(code: str, subject: Subject | str, problem: str, *, is_mild: b
     """Build a finding with the given `code` for `subject`, or for the member of that name.
 
     `texts` sets fields of `Finding`, such as `cause` and `action`, and a `last_resort` ends the advice. Other fields
-    get their defaults from `PROBLEM_KINDS_BY_CODE`. `is_mild` lowers the severity to a warning.
+    get their defaults from `problem_kinds`. `is_mild` lowers the severity to a warning.
     """
-    kind = PROBLEM_KINDS_BY_CODE[code]
+    kind = problem_kinds()[code]
     assert kind.only_warning_if or not is_mild, f"the table does not say when {code} is mild"
     action = texts.get("action") or kind.action
     advice = texts.get("advice") or ("" if texts.get("action") else kind.advice)
@@ -234,11 +234,11 @@ def finding_from_member_problem(
     """
     code, severity, step = problem["code"], problem["severity"], problem.get("step", "")
     texts |= {"action": step, "advice": "" if problem["action"] == step else problem["action"]}
-    if code not in PROBLEM_KINDS_BY_CODE:
+    if code not in problem_kinds():
         unknown = build_finding(ProblemCode.MEMBER_WARNS, subject, problem["text"], is_mild=False, **texts)
         found = replace(unknown, code=code, severity=severity)
     else:
-        is_mild = bool(PROBLEM_KINDS_BY_CODE[code].only_warning_if) and (is_mild or severity == "warning")
+        is_mild = bool(problem_kinds()[code].only_warning_if) and (is_mild or severity == "warning")
         found = build_finding(code, subject, problem["text"], is_mild=is_mild, **texts)
     if other := problem.get("step_if_unsafe"):
         found = replace(found, remedies=(Remedy(found.action, found.advice, Need.SAFE_COMMITS), Remedy(other, other)))
@@ -334,7 +334,7 @@ def _merge_findings(some: Sequence[Finding]) -> Finding:
         subject=Subject(SubjectKind.SEVERAL, f"{len(some)} replicas ({names})"),
         problem=f"they {first.plural}",
         text=f"{len(some)} replicas {first.plural}: {names}",
-        cause=first.cause if is_one_cause else PROBLEM_KINDS_BY_CODE[first.code].cause,
+        cause=first.cause if is_one_cause else problem_kinds()[first.code].cause,
         advice=first.advice
         if is_one_advice
         else f"{first.advice} (this advice is for {first.subject}; --json shows the advice for each replica)",

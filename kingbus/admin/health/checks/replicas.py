@@ -24,7 +24,7 @@ from kingbus.admin.health.summary import (
 )
 from kingbus.admin.health.table import is_managed
 from kingbus.base.api_types import InstanceData, SeenReplicaData
-from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, Effect, ProblemCode
+from kingbus.base.problems import Effect, ProblemCode, problem_kinds
 from kingbus.base.texts import (
     add_channel_option_to_commands,
     format_instance_add_command,
@@ -164,7 +164,7 @@ def check_disconnected_replicas(report: ClusterHealthReport) -> Iterator[Finding
             plural="are away" + (f", and {_NEEDED_FILE_PURGED_SOON_TEXT}" if is_urgent else ""),
             cause=f"the replica was last attached at {replica['last_seen']}: it was stopped, "
             f"got an error, or cannot reach the members{unlisted}",
-            advice=f"{PROBLEM_KINDS_BY_CODE[code].advice}. {_advice_to_forget_replica(replica)}",
+            advice=f"{problem_kinds()[code].advice}. {_advice_to_forget_replica(replica)}",
         )
         if rejoin := _find_rejoin_command(report, replica):
             advice = f"it is a former source; to make it a replica, run `{rejoin}`"

@@ -24,7 +24,7 @@ from kingbus.admin.health.summary import REPLICA_LAG_WARNING_SECONDS, format_dur
 from kingbus.admin.health.table import identify_source_provider, is_managed
 from kingbus.base.api_types import SyncerStatusData
 from kingbus.base.inputs.units import parse_time
-from kingbus.base.problems import CLOCK_SKEW_SECONDS_MAX, PROBLEM_KINDS_BY_CODE, Effect, ProblemCode, get_problem_kind
+from kingbus.base.problems import CLOCK_SKEW_SECONDS_MAX, Effect, ProblemCode, get_problem_kind, problem_kinds
 from kingbus.base.texts import format_promotion_command
 from kingbus.mysql.protocol.providers import ADVISED_BINLOG_RETENTION_SECONDS_MIN, advise_longer_retention
 from kingbus.mysql.protocol.versions import parse_server_version
@@ -197,7 +197,7 @@ def _build_not_replicating_finding(source: SyncerStatusData, name: Subject) -> F
             action = f"start the source again, and only then run {END_MAINTENANCE_COMMAND}"
         elif candidate := best_candidate(source):
             action = f"bring the source back, or promote a replica: `{format_promotion_command(candidate)}`"
-            hint = hint or PROBLEM_KINDS_BY_CODE[code].advice
+            hint = hint or problem_kinds()[code].advice
         elif _has_never_pulled(source) and not is_waiting:
             action, hint, changes_role = _CHECK_ADDRESS_ACTION, _CHECK_ADDRESS_ADVICE, False
     found = build_finding(
@@ -289,7 +289,7 @@ def _advise_longer_retention(source: SyncerStatusData, lacks: float) -> str:
     if (provider := identify_source_provider(source)) or is_managed(source) or not source.get("source_keeps_seconds"):
         return advise_longer_retention(provider)
     if source.get("is_retention_measured"):
-        return f"{PROBLEM_KINDS_BY_CODE[ProblemCode.RETENTION_SHORT].action}, or else in its expiry variable"
+        return f"{problem_kinds()[ProblemCode.RETENTION_SHORT].action}, or else in its expiry variable"
     days, version = max(30, int(lacks // 86400) + 8), source.get("source_version") or ""
     if parse_server_version(version).is_mariadb_or_mysql_before(8):
         return f"at the source: SET GLOBAL expire_logs_days = {days}"

@@ -12,7 +12,7 @@ import pytest
 
 import kingbus
 from kingbus.admin.health.checks.finding import build_finding
-from kingbus.base.problems import PROBLEM_KINDS_BY_CODE
+from kingbus.base.problems import problem_kinds
 from tests.support.printed_commands import assert_complete, usage_error
 
 MAKES_PROBLEMS = re.compile(r"\b(Problem|build_finding|SourceRuleExplanation|FilterDecision|PromotionAssessment)\(")
@@ -36,7 +36,7 @@ def texts_in(node: ast.AST) -> Iterator[str]:
 
 def test_every_suggested_command_has_all_required_arguments() -> None:
     """Also once a channel and the node's URL are added."""
-    texts = [text for kind in PROBLEM_KINDS_BY_CODE.values() for text in (kind.action, kind.advice, kind.cause)]
+    texts = [text for kind in problem_kinds().values() for text in (kind.action, kind.advice, kind.cause)]
     for path in Path(kingbus.__file__).parent.rglob("*.py"):
         if MAKES_PROBLEMS.search(code := path.read_text()):
             texts += texts_in(ast.parse(code))

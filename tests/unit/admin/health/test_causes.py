@@ -8,7 +8,8 @@ import pytest
 from kingbus.admin.health.checks.examination import find_problems
 from kingbus.admin.health.checks.finding import Finding, condense_findings_for_display
 from kingbus.admin.health.verdict import derive_cluster_verdict
-from kingbus.base.problems import LIST_INSTANCES_COMMAND, PROBLEM_KINDS_BY_CODE
+from kingbus.base.problems import problem_kinds
+from kingbus.failover.problems import LIST_INSTANCES_COMMAND
 from tests.support.health.reports import NOW, Facts, Fault, away, dead, member, refused, source
 
 SOURCE, REPLICA, OTHER = "10.0.0.9:3306", "db7:3306", "db8:3306"
@@ -29,7 +30,7 @@ def shown(healthy: Facts, *faults: Fault, **told: Any) -> tuple[list[str], list[
 
 
 def problem(code: str, subject: str, action: str) -> dict[str, str]:
-    named = {"code": code, "severity": PROBLEM_KINDS_BY_CODE[code].severity, "subject": subject}
+    named = {"code": code, "severity": problem_kinds()[code].severity, "subject": subject}
     return named | {"text": f"{subject} has {code}", "action": action, "step": action}
 
 
@@ -119,7 +120,7 @@ def test_replica_with_possible_data_loss_is_blamed_for_blocked_failover_only_if_
 
 
 def test_failover_warning_is_merged_with_another_problem_that_has_the_same_fix(healthy: Facts) -> None:
-    action = PROBLEM_KINDS_BY_CODE["semi-sync-off"].action
+    action = problem_kinds()["semi-sync-off"].action
     problems = (problem(code, SOURCE, action) for code in ("semi-sync-off", "failover-unready"))
     (found,) = shown(healthy, site(*problems))[1]
     assert (found.code, found.action) == ("semi-sync-off", action)

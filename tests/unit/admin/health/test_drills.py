@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.base.problems import PROBLEM_KINDS_BY_CODE
+from kingbus.base.problems import problem_kinds
 from tests.support.drill_results import declared
 from tests.support.managed_drills import IMPOSSIBLE, list_unfit
 
@@ -11,16 +11,16 @@ AT_PROVIDER = declared(is_managed=True)
 
 def test_every_problem_code_is_covered_by_a_fault_injection_scenario() -> None:
     """See `scripts/drill problem --help`."""
-    assert declared().keys() == PROBLEM_KINDS_BY_CODE.keys()
+    assert declared().keys() == problem_kinds().keys()
 
 
-@pytest.mark.parametrize("code", PROBLEM_KINDS_BY_CODE)
+@pytest.mark.parametrize("code", problem_kinds())
 def test_a_code_is_either_drilled_at_a_managed_server_or_cannot_occur_there(code: str) -> None:
     assert (code in AT_PROVIDER) != (code in IMPOSSIBLE), "see tests/support/managed_drills.py"
 
 
 def test_only_codes_are_said_to_be_impossible() -> None:
-    assert IMPOSSIBLE.keys() <= PROBLEM_KINDS_BY_CODE.keys()
+    assert IMPOSSIBLE.keys() <= problem_kinds().keys()
 
 
 @pytest.mark.parametrize(

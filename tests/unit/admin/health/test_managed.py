@@ -8,8 +8,10 @@ import pytest
 from kingbus.admin.health.checks.addresses import best_candidate, fill_addresses
 from kingbus.admin.health.checks.finding import build_finding
 from kingbus.admin.health.table import pick_remedy
+from kingbus.archive.problems import ArchiveProblem
 from kingbus.base.pb.command_pb2 import Promotion, SourceChoice, SourceConfig
 from kingbus.base.problems import Need, ProblemCode
+from kingbus.failover.problems import FailoverProblem
 from kingbus.mysql.protocol.providers import Hosting
 from kingbus.relay.state.hosting import RELAY_USER, judge_hosting
 
@@ -19,10 +21,10 @@ NEEDS_OWN_SERVER = re.compile(
 )
 OF_OWN_SITES = {
     ProblemCode.PROMOTION_OPEN,
-    ProblemCode.PROMOTION_COMMITS,
-    ProblemCode.COOL_DOWN,
+    FailoverProblem.PROMOTION_COMMITS,
+    FailoverProblem.COOL_DOWN,
     ProblemCode.INSTANCE_STARTS_WRITABLE,
-    ProblemCode.TRANSACTIONS_KEPT,
+    FailoverProblem.TRANSACTIONS_KEPT,
     ProblemCode.SEMI_SYNC_WEAK,
     ProblemCode.LOCKOUT_RISK,
 }
@@ -38,7 +40,7 @@ def status(hosting: Hosting, **more: object) -> Any:
 @pytest.mark.parametrize("hosting", [Hosting.PROVIDER, Hosting.PRESUMED])
 def test_no_remedy_for_a_managed_site_needs_an_own_server(hosting: Hosting, by_position: bool) -> None:
     source = status(hosting, by_position=by_position)
-    for code in set(ProblemCode) - OF_OWN_SITES:
+    for code in {*ProblemCode, *ArchiveProblem, *FailoverProblem} - OF_OWN_SITES:
         remedy = pick_remedy(code.kind.remedies, source)
         assert remedy is not None, code
         assert Need.OWN_SERVER not in remedy.needs, code

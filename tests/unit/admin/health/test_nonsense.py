@@ -15,7 +15,7 @@ from kingbus.admin.common.views import describe_problems
 from kingbus.admin.health.checks.examination import find_problems
 from kingbus.admin.health.next_step import choose_next_step
 from kingbus.base.pb.command_pb2 import SourceChoice, SourceConfig
-from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, Effect, Problem
+from kingbus.base.problems import Effect, Problem, problem_kinds
 from kingbus.failover.guard import rule
 from kingbus.failover.node.models import GuardReport
 from kingbus.failover.node.obstacle_advice import list_obstacle_problems
@@ -170,7 +170,7 @@ def test_each_risky_command_is_declared():
         ),
         *(
             Problem(code=code, text="x", action=kind.action, advice=kind.advice, advice_erases=kind.advice_erases)
-            for code, kind in PROBLEM_KINDS_BY_CODE.items()
+            for code, kind in problem_kinds().items()
         ),
     ]
     for told in map(dict, describe_problems(problems)):

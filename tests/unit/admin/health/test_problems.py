@@ -24,8 +24,10 @@ from kingbus.admin.health.verdict import derive_cluster_verdict
 from kingbus.admin.http.page.replica_rows import build_replica_rows
 from kingbus.admin.journal import observations
 from kingbus.admin.status import admin_ports
-from kingbus.base.problems import PROBLEM_KINDS_BY_CODE, Need, ProblemCode
+from kingbus.archive.problems import ArchiveProblem
+from kingbus.base.problems import Need, ProblemCode, problem_kinds
 from kingbus.cli.main import run_cli_command
+from kingbus.failover.problems import FailoverProblem
 from kingbus.relay.source.choice.decision import SOURCE_DECISION_RULES
 from tests.support.admin.running_api import RunningApi
 from tests.support.health.replicas import seen
@@ -43,7 +45,7 @@ def judged(healthy: Facts, *faults: Fault, **told: Any) -> tuple[str, list[Findi
 def test_status_verdict_and_doctor_agree_on_the_severity_of_every_problem_code(healthy: Facts) -> None:
     """BROKEN is never OK, and doctor fails for whatever is listed."""
     assert judged(healthy) == ("OK 3 of 3 members up; 1 more failure is tolerated", [])
-    for code, kind in PROBLEM_KINDS_BY_CODE.items():
+    for code, kind in problem_kinds().items():
         for is_mild in {False, bool(kind.only_warning_if)}:
             found = build_finding(code, "n1", "it is ill", is_mild=is_mild)
             is_ok = derive_cluster_verdict(healthy["cluster"], [found]).status == "OK"
@@ -66,6 +68,7 @@ def test_every_raised_problem_code_is_in_the_problem_table() -> None:
     stops = {code for code in SOURCE_DECISION_RULES if code.action == "stop" and not code.problem}
     assert stops == {"unfit", "no-place", "filtered", "elsewhere"}
     raised = {code.problem for code in SOURCE_DECISION_RULES if code.problem}
+    enums = {each.__name__: each for each in (ProblemCode, ArchiveProblem, FailoverProblem)}
     for path in Path(kingbus.__file__).parent.rglob("*.py"):
         if "Problem(" in (text := path.read_text()):
             for call in ast.walk(ast.parse(text)):
@@ -73,11 +76,11 @@ def test_every_raised_problem_code_is_in_the_problem_table() -> None:
                     codes = [each.value for each in call.keywords if each.arg == "code"]
                     raised |= {each.value for each in codes if isinstance(each, ast.Constant)}
                     names = [ast.unparse(each).partition(".") for each in codes if isinstance(each, ast.Attribute)]
-                    raised |= {ProblemCode[name] for owner, _, name in names if owner == "ProblemCode"}
+                    raised |= {enums[owner][name] for owner, _, name in names if owner in enums}
     assert len(raised) > 20
-    assert raised - PROBLEM_KINDS_BY_CODE.keys() == set()
-    for name, code in ProblemCode.__members__.items():
-        plain = name.lower().replace("_", "-")
+    assert raised - problem_kinds().keys() == set()
+    for code in (code for each in enums.values() for code in each):
+        plain = code.name.lower().replace("_", "-")
         assert (str(code), repr(code)) == (plain, repr(plain))
         assert code.kind.remedies[-1].needs == Need.NOTHING, code
 

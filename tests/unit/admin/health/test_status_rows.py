@@ -9,7 +9,7 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.admin.health.status_rows import format_log_retention_lines
 from kingbus.admin.health.summary import format_duration_rounded_down
 from kingbus.base.pb.command_pb2 import ServerConfig, SourceConfig
-from kingbus.base.problems import PROBLEM_KINDS_BY_CODE
+from kingbus.base.problems import problem_kinds
 from kingbus.cli.common.output import print_stdout
 from kingbus.cli.main import run_cli_command
 from kingbus.cli.status import _print_status_or_error, watched
@@ -20,7 +20,7 @@ from tests.support.admin.running_api import RunningApi
 from tests.support.health.replicas import attached, seen
 
 Captured = pytest.CaptureFixture[str]
-TWO_VOTERS = ["! cluster: it has only two voters", f"  to do: {PROBLEM_KINDS_BY_CODE['no-redundancy'].action}"]
+TWO_VOTERS = ["! cluster: it has only two voters", f"  to do: {problem_kinds()['no-redundancy'].action}"]
 
 
 def sections(capsys: Captured) -> dict[str, list[str]]:

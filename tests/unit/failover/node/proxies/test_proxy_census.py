@@ -6,12 +6,12 @@ from typing import Any
 import pytest
 
 from kingbus.admin.health.checks.finding import Finding
-from kingbus.admin.health.checks.proxies import check_proxy_files
 from kingbus.admin.status.cluster_status import MemberAnswer
 from kingbus.base.membership.cluster import Cluster
 from kingbus.failover.guard.reasons import explain_candidate_choice
 from kingbus.failover.node.proxies.census import ProxyCensus, describe_proxies
 from kingbus.failover.node.proxies.table import EXPIRY_SECONDS, NODE_CHECK, PROXIES_MAX, REPORT_BYTES_MAX, ProxyTable
+from kingbus.failover.problems import check_proxy_files
 from kingbus.relay.source.choice.ranking import PromotionAssessment, rank_for_failover
 from kingbus.relay.state.instances import ROLE_SOURCE, DatabaseInstance
 
