@@ -11,7 +11,7 @@
 | `node_process` | its tree of tasks, and the order in which they start and stop |
 | `copy`, `reopening` | copying a peer's files; closing the node to replace its own |
 | `comparison` | finding members whose logs differ |
-| `side_tasks` | what the failure of a task means if commits do not need it |
+| `side_tasks` | what the failure of a task means if commits do not need it; the loop that applies settings |
 | `cluster_view`, `channel_view` | queries about the cluster, and across all channels |
 | `channel`, `channels` | one channel; all channels, and what the failure of one means |
 | `configured` | how the settings of the file get into the log |
@@ -24,11 +24,11 @@
 | `replica_memory` | known replicas, over a restart |
 | `timekeeper` | the proven time, by which things expire |
 | `disk`, `full_disk`, `capacity` | use of the reserve, a full disk, and whether more fits |
-| `cpu`, `cpu_limits` | a lack of CPU time, and the limits of control groups |
+| `cpu` | a lack of CPU time, and the limits of control groups |
 | `duties` | whether this node and the other voters have what a leader needs |
 | `packer` | when closed segments are packed |
-| `log_repairer`, `peer_entries` | repairing a damaged log, with entries from peers |
+| `log_repairer` | repairing a damaged log, with entries from peers |
 | `replay`, `freshness` | the reserve and the logins of a member that catches up |
 | `node_problems`, `measures`, `gauges`, `problem_gauge` | what the node reports about itself |
-| `supervisor`, `loop_latency` | systemd, and long turns of the event loop |
+| `supervisor` | the `ready` line, and systemd |
 """

@@ -44,14 +44,14 @@ from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.node.invitation import invite_disconnected_members
 from kingbus.cluster.node.status import Removed
 from kingbus.cluster.storage.errors import DamagedDatabaseError
-from kingbus.daemon.configured.reconcile import run_reconcile_loop
 from kingbus.daemon.reopening import NodeReopenController
+from kingbus.daemon.side_tasks import run_reconcile_loop
 from kingbus.daemon.startup.options import NodeOptions
-from kingbus.daemon.startup.readiness import Readiness
 from kingbus.daemon.startup.removed_member import remember_file, remember_file_once_member
 from kingbus.daemon.startup.signals import ShutdownRequest
 from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.start import OpenedNode
+from kingbus.daemon.supervisor import Readiness
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.daemon.wiring.parts import NodeComponents
 

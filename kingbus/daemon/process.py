@@ -1,21 +1,30 @@
 """Runs a node as a process: takes the options and returns the exit code.
 
 This module starts the event loop, sets up logging, reports the error that ends the process, and closes everything that
-was opened. `startup.start` has the phases of opening the node. This module must not depend on the components of a
-node.
+was opened. `startup.start` has the phases of opening the node. This module must not depend on the components of a node.
+It fits the node to its machine: to a name that is a loopback address there, and to `setup install --root`.
+
+It also measures how long each iteration of the trio event loop takes, for Prometheus metrics. An iteration runs every
+task that was ready when the iteration began. Raft heartbeats and elections cannot run in the meantime, so the longest
+iteration shows how much they can be delayed.
 """
 
 import gc
 import os
 import sys
+import time
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 
 import trio
 
-from kingbus.base import log
+from kingbus.base import log, metrics
 from kingbus.base.delay import own_delay
 from kingbus.base.errors import ConfigError, KingbusError
+from kingbus.base.files import path_exists
+from kingbus.base.net import own_machine, sockets
 from kingbus.base.net.idle_reads import IdleReadingClock
 from kingbus.base.net.open_files import (
     REPLICA_CONNECTIONS_MAX,
@@ -27,12 +36,10 @@ from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.node.bootstrap import write_member_removed_marker
 from kingbus.cluster.node.errors import MemberRemovedError
 from kingbus.daemon.config.exposure import find_exposure_problems
-from kingbus.daemon.loop_latency import EventLoopLatencyRecorder
+from kingbus.daemon.config.installed import NODE_CONFIG, RECEIPT, SOURCE_CA, is_closed_to_members, needs_all_addresses
 from kingbus.daemon.node_process import NodeProcess
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.options import NodeOptions, StartRefusedError
-from kingbus.daemon.startup.placement import fit_to_machine
-from kingbus.daemon.startup.readiness import Readiness
 from kingbus.daemon.startup.replacement import (
     rejoin_instructions,
 )
@@ -40,9 +47,15 @@ from kingbus.daemon.startup.signals import ShutdownRequest
 from kingbus.daemon.startup.sockets import BoundNodeSockets, check_replica_port_is_free, open_sockets
 from kingbus.daemon.startup.start import open_node
 from kingbus.daemon.startup.waiting import WaitingRoom
-from kingbus.daemon.supervisor import is_run_by_service_manager, suspend_watchdog
+from kingbus.daemon.supervisor import Readiness, is_run_by_service_manager, suspend_watchdog
 from kingbus.daemon.waiting_ports import serve_while_waiting
+from kingbus.mysql.servers.wire.tls import relocate_ca
 from kingbus.transport.errors import CloneError
+
+RECORDED_ITERATION_SECONDS_MIN = 0.005
+"""Event loop iterations shorter than this many seconds are harmless, and are left out of the Prometheus histogram of
+iteration times.
+"""
 
 _log = log.get_logger("daemon")
 
@@ -162,3 +175,53 @@ def _raise_open_files_limit() -> None:
     replicas = PortConnectionLimits.from_open_files_limit(limit).replicas.total
     if replicas < REPLICA_CONNECTIONS_MAX:
         _log.info("the limit of open files is low", limit=limit, replicas_max=replicas)
+
+
+def fit_to_machine(options: NodeOptions) -> None:
+    """Call this before any port is opened. It may wait for name servers."""
+    if options.is_standalone:
+        return
+    root = _find_root(options.config_file)
+    if root is not None and path_exists(root / SOURCE_CA):
+        # The cluster stores one path for all members, but each has a root of its own.
+        relocate_ca(f"/{SOURCE_CA}", root / SOURCE_CA)
+    host = options.config.peer_url.address.host
+    if needs_all_addresses(options.config, is_installed=root is not None):
+        sockets.widen_to_all_addresses(host)
+        _log.info("listening at all addresses, because the node's name is a loopback address here", host=host)
+    elif not own_machine.means_loopback(host) and is_closed_to_members(options.config):
+        _log.warning(
+            "other machines cannot reach this node, because its name is a loopback address here",
+            host=host,
+            hint="unless a tunnel leads here, give the name this machine's network address, and restart the node",
+        )
+
+
+def _find_root(config_file: Path | None) -> Path | None:
+    """Return the folder below which `setup install` has written this file, if it has."""
+    if config_file is None or not (path := config_file.absolute()).match(NODE_CONFIG):
+        return None
+    root = path.parents[NODE_CONFIG.count("/")]
+    return root if path_exists(root / RECEIPT) else None
+
+
+class EventLoopLatencyRecorder(trio.abc.Instrument):
+    """Records long iterations of the event loop in the metrics. `clock` returns seconds."""
+
+    def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
+        self._clock = clock
+        self._began = clock()
+        self._longest = 0.0
+
+    def after_io_wait(self, timeout: float) -> None:  # noqa: ARG002
+        """Note the time at which an iteration of the event loop starts."""
+        self._began = self._clock()
+
+    def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002
+        """Record the duration of the iteration of the event loop that has just ended."""
+        seconds = self._clock() - self._began
+        if seconds >= RECORDED_ITERATION_SECONDS_MIN:
+            metrics.LOOP_ITERATION_SECONDS.observe(seconds)
+        if seconds > self._longest:
+            self._longest = seconds
+            metrics.LOOP_ITERATION_LONGEST_SECONDS.set(seconds)

@@ -2,10 +2,14 @@
 
 A failed task is reported in `kingbus status` and restarted. This module also decides which errors are so serious that
 they must end the node instead.
+
+One such task is the loop that keeps a node in sync with its configuration file and the replicated settings in the Raft
+log. Each step of the loop, such as opening a listener, runs after every configuration change and every second. A step
+checks for itself whether it has anything to do.
 """
 
 import traceback
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
@@ -14,19 +18,29 @@ import trio
 
 from kingbus.base import log
 from kingbus.base.backoff import ExponentialBackoff
+from kingbus.base.errors import KingbusError
 from kingbus.base.problems import Problem, ProblemCode
 from kingbus.base.security.secrets import SecretError
+from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.base.texts import escape_and_truncate
 from kingbus.cluster.storage.errors import DamagedDatabaseError, FatalStorageError
+
+RECONCILE_INTERVAL_SECONDS = 1.0  # The loop also polls at this interval, because some changes trigger no event.
+
+ReconcileStep = Callable[[], Awaitable[None]]
 
 _log = log.get_logger("daemon")
 
 TASK_RESTART_DELAY_SECONDS_MIN: Final = 1.0
+
 TASK_RESTART_DELAY_SECONDS_MAX: Final = 30.0
+
 TASK_FAILURE_CLEAR_SECONDS: Final = 15.0
 """`kingbus status` stops reporting a failed background task once the task has run for this long since its restart."""
+
 BACKOFF_RESET_SECONDS: Final = 300.0
 """Once a background task has run this long without a failure, its restart delay is reset to the minimum."""
+
 FAILURE_REASON_CHARACTERS_MAX: Final = 200
 
 _FATAL_MODULE_PREFIXES: Final = (
@@ -37,7 +51,8 @@ _FATAL_MODULE_PREFIXES: Final = (
     "kingbus.relay.log.relays",
     "kingbus.relay.log.channel_log",
 )
-_NON_FATAL_MODULES: Final = frozenset({"kingbus.cluster.storage.packing", "kingbus.cluster.storage.packed_writer"})
+
+_NON_FATAL_MODULES: Final = frozenset({"kingbus.cluster.storage.packing"})
 """The modules whose failed assertions do not end the node. They pack log files into a temporary copy, so a failure
 leaves the original files intact.
 """
@@ -122,3 +137,30 @@ class BackgroundTaskSupervisor:
         for name, failure in self._failures.items():
             if trio.current_time() < failure.retry_at + TASK_FAILURE_CLEAR_SECONDS:
                 yield Problem(code=ProblemCode.TASK_FAILED, text=f"its task '{name}' failed: {failure.reason}")
+
+
+async def run_reconcile_loop(
+    steps: Mapping[str, ReconcileStep], changed: Callable[[], trio.Event], tasks: BackgroundTaskSupervisor
+) -> None:
+    """Run `steps`, which keep the node in sync with its configuration, after every change and once a second, until
+    cancelled.
+
+    `changed` returns an event that is set when the replicated configuration or the Raft leader changes. A SecretError
+    is raised to the caller. Any other KingbusError is logged with the name of the step. After an unexpected error, only
+    the failed step backs off.
+    """
+    while True:
+        next_change = changed()
+        for what, step in steps.items():
+            if not tasks.is_backoff_over(what):
+                continue
+            with tasks.catch_task_failure(what):
+                try:
+                    await step()
+                except SecretError:
+                    # Let the error end the node, because a node with the wrong cluster key cannot work.
+                    raise
+                except KingbusError as error:
+                    _log.info("postponed", what=what, reason=error.explain())
+        with trio.move_on_at(next_aligned_wakeup_time(RECONCILE_INTERVAL_SECONDS)):
+            await next_change.wait()

@@ -1,17 +1,21 @@
-"""Reports the state of the process to the service manager, and feeds systemd's watchdog.
+"""Reports the state of the process to scripts and the service manager, and feeds systemd's watchdog.
 
-The protocol is one datagram for each state to the socket in `NOTIFY_SOCKET`; see sd_notify(3). Without that variable,
-nothing is reported.
+Both are told once in the life of a process that the node accepts connections. The service manager's protocol is one
+datagram for each state to the socket in `NOTIFY_SOCKET`; see sd_notify(3). Without that variable, nothing is reported
+to it.
 """
 
 import math
 import os
 import socket
+import sys
 from typing import Final
 
 import trio
 
 from kingbus.base import log
+from kingbus.base.inputs.addresses import Address
+from kingbus.daemon.startup.options import NodeOptions
 
 _log = log.get_logger("daemon")
 
@@ -21,6 +25,30 @@ SYSTEMD_STATUS_MESSAGE: Final = "STATUS=ready"
 SYSTEMD_WATCHDOG_MESSAGE: Final = "WATCHDOG=1"
 SYSTEMD_STOPPING_MESSAGE: Final = "STOPPING=1"
 SYSTEMD_NOTIFY_RETRY_SECONDS: Final = 0.1
+
+
+class Readiness:
+    """Outlives the phases of a node, so that the watchdog is fed while the node waits, runs or reopens."""
+
+    def __init__(self) -> None:
+        self._announced = trio.Event()
+
+    def announce(
+        self, options: NodeOptions, *, name: str, member_id: int, role: str, admin: str, listen: Address | str | None
+    ) -> None:
+        """Print the `ready` line, unless it was printed before."""
+        if self._announced.is_set():
+            return
+        self._announced.set()
+        peer = "none" if options.is_standalone else options.config.peer_url
+        sys.stderr.write(
+            f"ready name={name} id={member_id:x} role={role} peer={peer} admin={admin} listen={listen or 'none'}\n"
+        )
+        sys.stderr.flush()
+
+    async def inform_service_manager(self, stopping: trio.Event) -> None:
+        await self._announced.wait()
+        await notify_service_manager(stopping)
 
 
 def is_run_by_service_manager() -> bool:

@@ -8,7 +8,7 @@ import httpx
 from rocksdict import Options, Rdict
 
 from kingbus.cluster.storage.log import RaftLogStore, RaftLogWriteRequest
-from kingbus.daemon.copy.choice import ENTRIES_BEHIND_FOR_FILE_COPY_MIN
+from kingbus.daemon.copy.recipient import ENTRIES_BEHIND_FOR_FILE_COPY_MIN
 from kingbus.raft.types import Entry, EntryType
 from tests.support.cluster import KingbusCluster, KingbusNode
 from tests.support.processes import Program

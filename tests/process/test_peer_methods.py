@@ -23,7 +23,8 @@ from kingbus.base.security.authority import (
 )
 from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.cluster.node.discovery import CLUSTER_INFO_RPC_METHOD, HEALTH_RPC_METHOD, fetch_cluster_info
-from kingbus.daemon import authentication, duties, peer_entries
+from kingbus.daemon import authentication, duties
+from kingbus.daemon import log_repairer
 from kingbus.daemon.comparison import comparer
 from kingbus.daemon.configured import file_offers
 from kingbus.daemon.copy import calls
@@ -67,7 +68,7 @@ FOR_MEMBERS = {
     member_storage.STORAGE_RPC_METHOD,
     reach.PROBE_RPC_METHOD,
     duties.LEADER_FITNESS_RPC_METHOD,
-    peer_entries.FETCH_ENTRIES_RPC_METHOD,
+    log_repairer.FETCH_ENTRIES_RPC_METHOD,
     repairs.REPAIR_REPORT_RPC_METHOD,
     comparer.COMPARE_RPC_METHOD,
     file_offers.OFFER_RPC_METHOD,

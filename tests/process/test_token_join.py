@@ -9,7 +9,7 @@ import pytest
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.admin.api.token_text import TokenText, new_secret
-from kingbus.daemon.startup.token_join import JoinDiscoveryReply
+from kingbus.daemon.startup.join import JoinDiscoveryReply
 from tests.support import skips
 from tests.support.cluster import KingbusCluster, KingbusNode, run_kingbus
 from tests.support.processes import free_port

@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING
 
 from kingbus.base.membership.cluster import Cluster
 from kingbus.base.pb import record_pb2
+from kingbus.cluster.node.append_task import combine_queued_writes
 from kingbus.cluster.node.changes import apply_conf_change_entry
 from kingbus.cluster.node.core import RaftStorageAdapter, initial_hard_state, to_raft_conf_state
+from kingbus.cluster.node.elections import EarlyElectionSchedule
 from kingbus.cluster.node.machine import CommittedEntryBatch
 from kingbus.cluster.node.proposals import PendingProposals, Proposal
-from kingbus.cluster.node.succession import EarlyElectionSchedule
-from kingbus.cluster.node.writes import combine_queued_writes
 from kingbus.cluster.storage.log import RaftLogWriteRequest
 from kingbus.raft.config import RaftConfig
 from kingbus.raft.errors import ProposalDroppedError, RaftError

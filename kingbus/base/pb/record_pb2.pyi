@@ -110,7 +110,7 @@ class Span(_message.Message):
     is_whole: _builtins.bool
     """it neither begins nor ends inside a transaction"""
     contents: _builtins.bytes
-    """Contents, in the form of storage/note_seal.py; empty: unknown"""
+    """Contents, in the form of storage/at_rest.py; empty: unknown"""
     @_builtins.property
     def row(self) -> Global___BatchRow: ...
     def __init__(

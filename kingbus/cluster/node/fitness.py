@@ -1,11 +1,18 @@
-"""Decides whether Raft leadership should move to another voter, judging by disk space, disk speed, log damage, CPU
-time and access to the MySQL source servers. This module does no I/O.
+"""Decides whether Raft leadership should move to another voter, judging by disk space, disk speed, log damage, CPU time
+and access to the MySQL source servers. This module does no I/O.
 
 All voters are ranked on one scale, and a leader hands over only to a voter that is strictly better. So leadership stays
 where it is if all voters are equally bad, or if each cannot reach a different source.
+
+`VoterWriteDelayTracker` measures how long each Raft voter, including the leader, takes to store new entries, in order
+to detect a slow disk. The followers can commit without the leader's copy, but the leader applies only entries that it
+has written. So a slow disk at the leader delays the binlog stream to every replica, and every semi-sync commit at the
+source. The leader times one entry at a time for each voter, in Raft ticks, so the measurement needs no extra writes or
+messages.
 """
 
 import math
+from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import IntEnum
@@ -17,21 +24,34 @@ SLOW_DISK_WRITE_THRESHOLD_SECONDS: Final = 0.1
 """A member whose Raft log writes take less than this many seconds never counts as having a slow disk when leadership is
 reassigned.
 """
+
 SLOW_DISK_DELAY_RATIO: Final = 3
+
 HUNG_DISK_WRITE_THRESHOLD_SECONDS: Final = 1.5
+
 SUCCESSOR_WRITE_SECONDS_MAX: Final = 0.5
 """A voter whose Raft log writes take at least this many seconds is normally not offered leadership, because it might
 not persist its vote before the election times out.
 """
+
 HUNG_WRITE_FORCED_TRANSFER_SECONDS: Final = 10.0
 """Once a disk write of the leader has hung this long, leadership is offered even to a voter whose own disk is slow."""
+
 CPU_SLOWDOWN_RATIO: Final = 3
 """A starved leader hands over only to a voter that waits this many times less for each second of CPU time. A voter on
 an equally crowded machine may not be starved yet, but would be once it had the leader's work.
 """
+
 STARVED_SUCCESSOR_DELAY_SECONDS: Final = 3.0
 """How long a leader must fail to reach a source before it gives way to a starved voter. The database that starves the
 voter is often that source, and then answers late at times.
+"""
+
+WRITE_DELAY_SAMPLE_COUNT: Final = 10
+
+IGNORED_SLOWEST_WRITE_COUNT: Final = 2
+"""This many of the slowest recent writes are left out when a voter's mean disk write delay is computed, so that
+isolated outliers do not count.
 """
 
 
@@ -186,3 +206,55 @@ def _score_source_unreachability(voter: VoterHealth, leader: VoterHealth) -> tup
             access = own
         steps[name] = max(0, SourceAccessLevel.LOGIN - access)
     return sum(steps.get(name, 0) for name in leader.semi_sync_channels), sum(steps.values())
+
+
+class VoterWriteDelayTracker:
+    """Measures how many Raft ticks one voter takes to write new log entries to its disk, as seen by the
+    current leader.
+    """
+
+    def __init__(self) -> None:
+        self.index = 0
+        """The index of the Raft entry whose write to the voter's disk is currently being timed."""
+        self.waiting = 0
+        """For how many Raft ticks the leader has been waiting for this voter to store the entry at `index`; 0 once the
+        voter has stored it.
+        """
+        self.usual = 0.0
+        """The mean number of Raft ticks that this voter took to write recent log entries to disk, ignoring the slowest
+        outliers. A mean below one tick counts as 0, because even the fastest write can be under way at a tick.
+        """
+        self._mean = 0.0
+        self._samples = deque([0] * WRITE_DELAY_SAMPLE_COUNT, maxlen=WRITE_DELAY_SAMPLE_COUNT)
+
+    def is_idle(self, appended: int) -> bool:
+        """Return whether there is no write to time, given the leader's last log index."""
+        return not self.waiting and appended == self.index
+
+    def update_delay_on_tick(self, *, appended: int, written: int, is_slowed: bool = False) -> None:
+        """Update the voter's disk write delay on each Raft tick. `appended` is the leader's last log index, and
+        `written` is the last index that the voter has on disk.
+
+        A write that ends while the leader `is_slowed` by a lack of CPU time says nothing about the disk.
+        """
+        if self.is_idle(appended):
+            return
+        if not self.waiting:
+            self.index = appended
+        if written < self.index:
+            self.waiting += 1
+            return
+        self._samples.append(0 if is_slowed else self.waiting)
+        self.waiting = 0
+        kept = sorted(self._samples)[:-IGNORED_SLOWEST_WRITE_COUNT]
+        self._mean = sum(kept) / len(kept)
+        self.usual = self._mean if self._mean >= 1 else 0.0
+
+    @property
+    def worst_case_delay_ticks(self) -> float:
+        """The voter's mean disk write delay in Raft ticks, or the delay of its latest write if that is longer.
+
+        Even one slow write counts, because voters that share a disk all stall at once, and moving leadership between
+        them would not help.
+        """
+        return max(self._mean, self._samples[-1], self.waiting)

@@ -3,6 +3,9 @@ example, when the leader's disk is full).
 
 The module `fitness` compares the voters. The leader asks the other voters about their health only while it has a
 problem, and before a transfer that names no target.
+
+Membership changes use two parts of this module too: the retry of an operation while it fails for a temporary reason,
+and the interface of the Raft driver that such operations need.
 """
 
 from collections import defaultdict
@@ -16,19 +19,29 @@ from kingbus.base import log
 from kingbus.base.backoff import ExponentialBackoff
 from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
-from kingbus.cluster.node.errors import LaggingVoterError, LeadershipTransferError
+from kingbus.base.membership.cluster import Cluster
+from kingbus.base.membership.errors import JointConfigurationError, UnhealthyClusterError
+from kingbus.cluster.node.errors import (
+    LaggingVoterError,
+    LeadershipTransferError,
+    LearnerNotCaughtUpError,
+    MembershipChangeInProgressError,
+)
 from kingbus.cluster.node.fitness import (
     HUNG_DISK_WRITE_THRESHOLD_SECONDS,
     SLOW_DISK_WRITE_THRESHOLD_SECONDS,
     SUCCESSOR_WRITE_SECONDS_MAX,
     VoterHealth,
+    VoterWriteDelayTracker,
     find_voters_healthier_than_leader,
     next_leader_sort_key,
 )
-from kingbus.cluster.node.leader_retry import LeaderOperationRetrier, RaftLeaderInterface
+from kingbus.cluster.node.leadership import LeadershipTracker
 from kingbus.cluster.node.peers import PeerTracker
-from kingbus.cluster.node.slow_disk import VoterWriteDelayTracker
+from kingbus.cluster.node.proposals import Proposal
+from kingbus.cluster.node.status import NodeSettings
 from kingbus.raft.raw_node import RawNode
+from kingbus.raft.types import ConfChangeV2
 from kingbus.transport.peer import PeerFacts
 
 _log = log.get_logger("node")
@@ -43,6 +56,83 @@ TRANSFER_BACKOFF_SECONDS: Final = 1.0, 60.0
 The pause follows a failed transfer, or a transfer to a voter that did not report whether its disk is full.
 """
 _STARVED: Final = "starved"
+
+
+class RaftLeaderInterface(Protocol):
+    """The methods of `RaftDriver` that the leader needs to change the cluster's membership and to transfer
+    leadership.
+    """
+
+    @property
+    def member_id(self) -> int: ...
+    @property
+    def settings(self) -> NodeSettings: ...
+    @property
+    def leadership(self) -> LeadershipTracker: ...
+    @property
+    def cluster(self) -> Cluster:
+        """The cluster's membership, as of the last Raft entry that this node has applied."""
+        ...
+
+    def check_leader(self) -> None:
+        """Raise NotLeaderError unless this node is the Raft leader."""
+        ...
+
+    def propose_change(self, change: ConfChangeV2) -> Proposal:
+        """Append a membership change to the Raft log, and return a `Proposal` on which to await the result. The caller
+        must have checked that the change is allowed.
+        """
+        ...
+
+    def begin_transfer(self, member_id: int) -> None:
+        """Start transferring Raft leadership to the voter `member_id`. The leader accepts no new entries while the
+        transfer is in progress.
+        """
+        ...
+
+    async def wait_for_raft_progress(self) -> None:
+        """Wait until this node's Raft role, term, known leader or applied index changes."""
+        ...
+
+    async def wait_for_next_iteration(self) -> None:
+        """Wait until the Raft driver has processed its inputs once more, after which any Raft state may
+        have changed.
+        """
+        ...
+
+
+class LeaderOperationRetrier:
+    """Retries a membership change or a leadership transfer on the Raft leader while it fails for a temporary reason,
+    such as another change in progress.
+    """
+
+    def __init__(self, *, driver: RaftLeaderInterface, peers: PeerTracker) -> None:
+        self._driver = driver
+        self._peers = peers
+
+    async def retry_on_temporary_failure[T](self, attempt: Callable[[], T]) -> T:
+        """Call `attempt`, a membership change or leadership transfer on the Raft leader, and return its result. Retry
+        temporary failures for up to two election timeouts.
+
+        A failure is temporary if another change or transfer is in progress, if a voter is catching up, or if a new
+        leader does not yet know which members are up.
+        """
+        driver = self._driver
+        with trio.move_on_after(2 * driver.settings.election_seconds):
+            while True:
+                driver.check_leader()
+                try:
+                    return attempt()
+                except MembershipChangeInProgressError, JointConfigurationError:
+                    pass
+                except LaggingVoterError:
+                    pass  # Retry, because the lagging voter may catch up in a moment.
+                except UnhealthyClusterError, LearnerNotCaughtUpError, LeadershipTransferError:
+                    if self._peers.can_judge_liveness:
+                        raise
+                await driver.wait_for_next_iteration()
+        driver.check_leader()
+        return attempt()
 
 
 class LeaderHealthMonitor(Protocol):

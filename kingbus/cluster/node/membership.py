@@ -25,9 +25,8 @@ from kingbus.cluster.node.errors import (
     MembershipChangeInProgressError,
     NotLeaderError,
 )
-from kingbus.cluster.node.handover import LeadershipTransferManager
+from kingbus.cluster.node.handover import LeaderOperationRetrier, LeadershipTransferManager, RaftLeaderInterface
 from kingbus.cluster.node.lag import CATCHING_UP_THRESHOLD_ENTRIES
-from kingbus.cluster.node.leader_retry import LeaderOperationRetrier, RaftLeaderInterface
 from kingbus.cluster.node.peers import PeerTracker
 from kingbus.cluster.node.proposals import Proposal
 from kingbus.raft.errors import ProposalDroppedError

@@ -1,15 +1,21 @@
 """Tracks, from Raft messages, which other cluster members are up and which have caught up with the leader's log.
 
 A new leader can tell only after one election timeout. This module must not depend on the decisions that are made from
-this information.
+this information. The leader also notices the members that run but take nothing from it. This module does no I/O.
+
+`UnacknowledgedSnapshots` tracks whether the Raft snapshots that the leader has sent to lagging followers have arrived.
+Raft sends such a follower no more entries until the outcome is reported. A snapshot has arrived once the follower
+acknowledges its index. It counts as lost if a connection to or from the follower breaks, or after a timeout. Callers
+pass in the current time.
 """
 
 from collections import deque
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
 
 import trio
 
-from kingbus.cluster.node.progress_watch import ABSENT_SECONDS, ProgressWatch
 from kingbus.cluster.node.status import NodeSettings
 from kingbus.raft.raw_node import RawNode
 from kingbus.raft.types import Message, MessageType
@@ -32,13 +38,26 @@ PEER_LAG_BYTES_MAX = 32 << 20
 """A follower that is more than this many bytes behind the leader's Raft log counts as lagging, even if the missing
 entries are very recent. The limit is twice what a healthy follower has in flight at full load.
 """
+
 UNREPORTED_BACKLOG_ENTRIES_MAX = 128
 """If a follower has more unapplied Raft entries than this, it reports its backlog to the leader in each heartbeat
 response.
 
 The response's `index` field then holds the next entry to apply.
 """
+
 _LAG_SAMPLE_INTERVAL_BYTES = 1 << 20
+
+STUCK_SECONDS: Final = 15.0
+"""Longer than any timeout after which a connection is opened again, or a message is sent again."""
+
+ABSENT_SECONDS: Final = 8.0
+"""A member from which nothing at all has come for this long is absent, which is another problem."""
+
+SNAPSHOT_SECONDS_MAX = 30.0
+"""The leader sends a Raft snapshot again if the follower has not acknowledged it within this many seconds. Snapshots
+are small, so a duplicate does no harm.
+"""
 
 
 class PeerTracker:
@@ -218,3 +237,92 @@ class PeerTracker:
         if len(self._marks) == self._marks.maxlen and index < self._marks[0]:
             return True
         return bool(self._commits) and index < self._commits[0]
+
+
+class ProgressWatch:
+    """How long each member that owes the leader something has stood at one position."""
+
+    def __init__(self) -> None:
+        self._since: dict[int, tuple[Hashable, float]] = {}
+        self._sampled_at = 0.0
+
+    def sample(self, positions: Mapping[int, Hashable], now: float) -> None:
+        """Take the positions of the members that are present and owe something. Forget all others."""
+        before, self._since, self._sampled_at = self._since, {}, now
+        for member_id, position in positions.items():
+            known = before.get(member_id)
+            self._since[member_id] = known if known is not None and known[0] == position else (position, now)
+
+    def stuck_seconds(self, member_id: int) -> float:
+        """Return for how long a member had been stuck at the last sample, or 0 if it was not."""
+        seconds = self._sampled_at - self._since[member_id][1] if member_id in self._since else 0.0
+        return seconds if seconds >= STUCK_SECONDS else 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class _SentSnapshot:
+    index: int
+    at: float
+
+
+class UnacknowledgedSnapshots:
+    """Tracks the Raft snapshots that this leader has sent and that are not acknowledged yet, at most one per peer."""
+
+    def __init__(self) -> None:
+        self._sent: dict[int, _SentSnapshot] = {}
+        self._known: list[tuple[int, bool]] = []
+
+    def add(self, peer: int, index: int, now: float) -> None:
+        """Start tracking a Raft snapshot with the log index `index`, which was sent to the follower `peer` at the time
+        `now`.
+        """
+        self._sent[peer] = _SentSnapshot(index, now)
+
+    def record_acknowledgement(self, peer: int, index: int) -> None:
+        """Record that a follower has acknowledged the Raft log up to `index`. If that covers the snapshot sent to the
+        follower, mark the snapshot as delivered.
+        """
+        sent = self._sent.get(peer)
+        if sent is not None and index >= sent.index:
+            self._record_delivery_outcome(peer, ok=True)
+
+    def mark_snapshot_lost(self, peer: int) -> None:
+        """Mark the Raft snapshot that was sent to `peer`, if any, as lost because sending failed or the connection
+        broke.
+        """
+        if peer in self._sent:
+            self._record_delivery_outcome(peer, ok=False)
+
+    def mark_lost_on_reconnect(self, peer: int, at: float) -> None:
+        """Mark the Raft snapshot that was sent to `peer` as lost if that follower reconnected, at the time `at`, after
+        the snapshot was sent.
+        """
+        sent = self._sent.get(peer)
+        if sent is not None and at > sent.at:
+            self._record_delivery_outcome(peer, ok=False)
+
+    @property
+    def receivers(self) -> list[int]:
+        """The ids of the followers that were sent a Raft snapshot and have not acknowledged it yet."""
+        return list(self._sent)
+
+    def clear(self) -> None:
+        """Stop tracking all sent Raft snapshots. Called when this node loses leadership."""
+        self._sent.clear()
+        self._known.clear()
+
+    def pop_transfer_outcomes(self, now: float) -> list[tuple[int, bool]]:
+        """Return (follower id, whether it arrived) for each sent Raft snapshot whose outcome has become known since the
+        last call.
+
+        A snapshot that is unacknowledged after `SNAPSHOT_SECONDS_MAX` counts as lost.
+        """
+        for peer, sent in list(self._sent.items()):
+            if now >= sent.at + SNAPSHOT_SECONDS_MAX:
+                self._record_delivery_outcome(peer, ok=False)
+        known, self._known = self._known, []
+        return known
+
+    def _record_delivery_outcome(self, peer: int, *, ok: bool) -> None:
+        del self._sent[peer]
+        self._known.append((peer, ok))

@@ -32,6 +32,7 @@ from kingbus.cluster.node.changes import apply_conf_change_entry
 from kingbus.cluster.node.compaction import LogCompaction
 from kingbus.cluster.node.copy_gate import BulkCopyMessageFilter
 from kingbus.cluster.node.core import build_raft_config, initial_hard_state, to_raft_conf_state
+from kingbus.cluster.node.elections import RESENT_ELECTION_MESSAGE_TYPES, EarlyElectionSchedule, PendingElectionRequests
 from kingbus.cluster.node.errors import (
     EntryTooLargeError,
     MembershipChangeInProgressError,
@@ -40,11 +41,9 @@ from kingbus.cluster.node.errors import (
     StaleDataDirectoryError,
 )
 from kingbus.cluster.node.fast_path import CommitFastPath, CommitStepCounters
-from kingbus.cluster.node.handover import LeadershipTransferManager
-from kingbus.cluster.node.inbox import RaftMessageQueue
-from kingbus.cluster.node.intake import AppendThrottle
+from kingbus.cluster.node.handover import LeaderOperationRetrier, LeadershipTransferManager
+from kingbus.cluster.node.inbox import AppendThrottle, RaftMessageQueue, SenderGate
 from kingbus.cluster.node.lag import CATCHING_UP_THRESHOLD_ENTRIES, LagMonitor
-from kingbus.cluster.node.leader_retry import LeaderOperationRetrier
 from kingbus.cluster.node.leadership import LeadershipTracker
 from kingbus.cluster.node.machine import (
     CommittedEntryBatch,
@@ -57,14 +56,9 @@ from kingbus.cluster.node.machine import (
     ThreadRunner,
 )
 from kingbus.cluster.node.membership import MembershipChanger
-from kingbus.cluster.node.open_requests import RESENT_ELECTION_MESSAGE_TYPES, PendingElectionRequests
-from kingbus.cluster.node.peers import UNREPORTED_BACKLOG_ENTRIES_MAX, PeerTracker
-from kingbus.cluster.node.proposals import PendingProposals, Proposal, ProposalCallback
-from kingbus.cluster.node.reads import ReadIndexRequests
-from kingbus.cluster.node.sender_gate import SenderGate
-from kingbus.cluster.node.sent_snapshots import UnacknowledgedSnapshots
+from kingbus.cluster.node.peers import UNREPORTED_BACKLOG_ENTRIES_MAX, PeerTracker, UnacknowledgedSnapshots
+from kingbus.cluster.node.proposals import PendingProposals, Proposal, ProposalCallback, ReadIndexRequests
 from kingbus.cluster.node.status import NodeSettings, NodeStatus, PeerStatus, Removed
-from kingbus.cluster.node.succession import EarlyElectionSchedule
 from kingbus.raft.errors import ConfChangeError, ProposalDroppedError, RaftError
 from kingbus.raft.raw_node import RawNode
 from kingbus.raft.ready import Ready, Role
@@ -815,7 +809,7 @@ class RaftDriver:
         held = self._raw.uncommitted_size
         return not held or not size or held + size <= self.settings.uncommitted_bytes_max
 
-    # --- for membership changes and handovers (leader_retry.RaftLeaderInterface) ---
+    # --- for membership changes and handovers (handover.RaftLeaderInterface) ---
 
     def check_leader(self) -> None:
         """Raise NotLeaderError unless this node is the Raft leader."""

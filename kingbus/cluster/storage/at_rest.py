@@ -16,8 +16,13 @@ derived from the cluster's key for this purpose alone, so it opens no password. 
 one and its random id (HKDF). Each record has a random nonce of 96 bits: one key seals a few million records, among
 which two nonces are equal with a probability below 2^-40. Term, index, type, form and length of the entry are
 associated data, so a record that was moved elsewhere does not open.
+
+The summaries of Raft log entries that are stored in RocksDB are encrypted too, because these summaries reveal content
+of an encrypted log, such as table names. A stored summary begins with the 8-byte id of the cluster key. A 12-byte
+nonce, the ciphertext and the AES-GCM tag follow. If the id is all zeros, the plain data follows instead.
 """
 
+import os
 import struct
 import time
 from collections import OrderedDict
@@ -38,7 +43,9 @@ from kingbus.base.security.secrets import CLUSTER_KEY_BYTES, NONCE_BYTES, Cluste
 from kingbus.cluster.storage.errors import MissingEncryptionKeyError
 
 RECORD_FLAG_COMPRESSED: Final = 1
+
 RECORD_FLAG_ENCRYPTED: Final = 2
+
 SUPPORTED_ENCODING_FLAGS_MASK: Final = RECORD_FLAG_COMPRESSED | RECORD_FLAG_ENCRYPTED
 """The bit mask of all flags, in the header of a Raft log record on disk, that this version understands: compressed and
 encrypted.
@@ -48,10 +55,12 @@ COMPRESSED_ENTRY_BYTES_MIN: Final = 512
 """Raft log entries below this size are not compressed. They hold single small transactions, for which zstd saves only a
 few dozen bytes.
 """
+
 COMPRESSION_SAVING_DIVISOR: Final = 16
 """Raft log data is stored compressed only if that saves at least 1/16 of its size. A smaller saving is not worth the
 cost of decompressing on every read.
 """
+
 CACHED_CIPHERS_MAX: Final = 64
 """Each Raft log segment file is encrypted with its own derived key, and at most this many of the AES ciphers are
 cached. The limit is above the number of segments that readers use at one time.
@@ -63,13 +72,25 @@ length, the CRC32, and AES-GCM's nonce and tag.
 """
 
 _LENGTH_STRUCT = struct.Struct("<I")
+
 _CRC_STRUCT = struct.Struct("<I")
+
 LENGTH_PREFIX_BYTES: Final = _LENGTH_STRUCT.size
+
 _AES_GCM_TAG_BYTES = 16
+
 _AEAD_ASSOCIATED_DATA_STRUCT = struct.Struct("<BBIQQ")
+
 _KEY_DERIVATION_INFO = b"kingbus log at rest"
 
 BytesLike = bytes | bytearray | memoryview
+
+_UNENCRYPTED_KEY_ID: Final = bytes(8)
+
+_SUMMARY_KEY_DERIVATION_SALT: Final = b"notes"
+"""The HKDF salt for the key that encrypts the summaries of Raft log entries stored in RocksDB. Log segment files use
+their random ids as salt, so the summaries get a key of their own.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -327,3 +348,34 @@ def decompress_zstd_frame(frame: memoryview, length: int) -> bytes:
         return zstd.decompress(frame)
     except zstandard.ZstdError as error:
         raise ValueError(f"the zstd-compressed data in the Raft log cannot be decompressed: {error}") from None
+
+
+def encrypt_span_summary(data: bytes, keys: LogEncryptionKeyring, key_id: str) -> bytes:
+    """Encrypt a summary of Raft log entries (such as their table names) with the key `key_id`, for storage in RocksDB.
+    If `key_id` is empty, the summary is only prefixed with a marker for "not encrypted".
+    """
+    if not key_id:
+        return _UNENCRYPTED_KEY_ID + data
+    nonce = os.urandom(NONCE_BYTES)
+    return (
+        bytes.fromhex(key_id)
+        + nonce
+        + keys.get_segment_cipher(key_id, _SUMMARY_KEY_DERIVATION_SALT).encrypt(nonce, data, None)
+    )
+
+
+def decrypt_span_summary(stored: bytes, keys: LogEncryptionKeyring) -> bytes | None:
+    """Decrypt a summary of Raft log entries that `encrypt_span_summary` prepared for storage in RocksDB. Returns None
+    if the encryption key is unknown or the data was modified.
+    """
+    key, rest = stored[: len(_UNENCRYPTED_KEY_ID)], stored[len(_UNENCRYPTED_KEY_ID) :]
+    if key == _UNENCRYPTED_KEY_ID:
+        return rest
+    if key.hex() not in keys:
+        return None
+    try:
+        return keys.get_segment_cipher(key.hex(), _SUMMARY_KEY_DERIVATION_SALT).decrypt(
+            rest[:NONCE_BYTES], rest[NONCE_BYTES:], None
+        )
+    except InvalidTag, ValueError:
+        return None

@@ -10,8 +10,19 @@ threads wait meanwhile, and later writes wait until the ballast file exists agai
 
 Unsynced writes survive a crash of the process. A crash of the machine may lose the newest writes, but never an earlier
 write without all later ones.
+
+RocksDB's errors are translated into kingbus errors that tell an operator what to do. The Python binding raises plain
+exceptions, so errors are recognized by their text. That text has RocksDB's status code ("Corruption", "IO error",
+"Invalid argument"), the affected file or operation, and for an IO error the operating system's message.
+
+RocksDB's MANIFEST and write-ahead log files are checked for one kind of damage that would make RocksDB hang on opening.
+If a damaged byte turns a record's type into one of the types for recycled log files, RocksDB 9.8 reads that record
+again and again. kingbus never recycles log files, so such a type is reported as corruption. All other damage is left to
+RocksDB's checksums. Only record headers are read. The files consist of 32 KiB blocks, which hold records of crc (u32),
+length (u16), type (u8) and data; see "Write Ahead Log File Format" in RocksDB's manual.
 """
 
+import struct
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -20,43 +31,86 @@ from functools import partial
 from itertools import islice
 from pathlib import Path
 from threading import Condition
+from typing import Final
 
 from rocksdict import AccessType, BlockBasedOptions, Cache, Checkpoint, DBCompressionType, Options, Rdict, WriteBatch
 
 from kingbus.base.files import make_directory_durably
 from kingbus.base.log import get_logger
 from kingbus.cluster.storage.ballast import DiskBallastFile
-from kingbus.cluster.storage.database_errors import is_disk_full_error, translate_open_error, translate_operation_error
-from kingbus.cluster.storage.errors import CorruptRecordError, DamagedDatabaseError, StorageError
-from kingbus.cluster.storage.rocksdb_log import reject_logs_that_hang_rocksdb
+from kingbus.cluster.storage.errors import (
+    CorruptRecordError,
+    DamagedDatabaseError,
+    DirectoryInUseError,
+    FatalStorageError,
+    NewerDataFormatError,
+    NotEnoughSpaceError,
+    StorageError,
+)
 
 _log = get_logger("storage")
 
 WRITE_BUFFER_BYTES = 8 << 20
+
 WRITE_BUFFER_BYTES_MIN = 256 << 10
+
 DISK_TO_WRITE_BUFFER_RATIO = 8
 """One RocksDB write buffer takes at most 1/8 of the disk space that is set aside for the database.
 The write-ahead log then has room for three buffers, and the rest of the space is for table files.
 """
+
 BLOCK_CACHE_BYTES = 8 << 20
+
 WAL_BYTES_MAX = 32 << 20
+
 OPEN_FILES_MAX = 64
+
 INFO_LOG_FILE_BYTES_MAX = 1 << 20
+
 KEYS_PER_VERIFICATION_READ = 4096
 """While the RocksDB database is being verified, this many keys are read at a time. That takes about a millisecond,
 after which other threads can get Python's GIL.
 """
+
 REGAIN_SECONDS = 5.0
 """How many seconds a RocksDB write keeps retrying if the disk is still full after the emergency space (the ballast
 file) was freed. The database cannot be read meanwhile, so the node exits after this time.
 """
+
 REOPEN_PAUSE_SECONDS = 0.1
+
 FLUSH_WAIT_SECONDS_MAX = 2.0
+
 FLUSH_POLL_SECONDS = 0.005
+
 DAMAGE_MARKER_FILE = "DAMAGED"
 """The name of the marker file that kingbus writes into RocksDB's directory when it finds the database corrupt, so that
 the next start replaces the database.
 """
+
+_DISK_FULL_MESSAGES: Final = ("no space left on device", "disk quota exceeded")
+
+_LOCKED_BY_THIS_PROCESS_MESSAGE: Final = "lock hold by current process"
+
+_LOCK_FILE_MESSAGE: Final = "while lock file"
+
+_LOCKED_BY_OTHER_PROCESS_MESSAGE: Final = "resource temporarily unavailable"
+
+_PERMISSION_MESSAGES: Final = ("permission denied", "operation not permitted", "read-only file system")
+
+_NEWER_VERSION_MESSAGE: Final = "newer version of rocksdb"
+
+_CORRUPTION_PREFIX: Final = "corruption:"
+
+_MISSING_FILE_MESSAGE: Final = "no such file or directory"
+
+_TOO_MANY_FILES_MESSAGE: Final = "too many open files"
+
+_ROCKSDB_LOG_BLOCK_BYTES: Final = 32 << 10
+
+_RECORD_HEADER_STRUCT = struct.Struct("<IHB")
+
+_RECYCLED_RECORD_TYPES: Final = frozenset({5, 6, 7, 8, 11})
 
 
 def _build_rocksdb_options(disk_bytes: int | None) -> Options:
@@ -443,3 +497,78 @@ def _raise_if_iteration_hit_damage(db: Rdict, last: bytes, *, backwards: bool) -
         # Drop the iterator explicitly, because an exception's traceback would keep it alive, and a live iterator keeps
         # RocksDB's directory locked.
         del iterator
+
+
+def is_disk_full_error(error: Exception) -> bool:
+    """Return whether a RocksDB error says that the disk is full or a quota is exceeded."""
+    return any(words in str(error).lower() for words in _DISK_FULL_MESSAGES)
+
+
+def translate_open_error(path: Path, error: Exception) -> StorageError:
+    """Translate RocksDB's error from opening the database into the StorageError to raise."""
+    text = str(error).lower()
+    if is_disk_full_error(error):
+        return NotEnoughSpaceError(
+            f"the disk is full: the database {path} cannot be opened: {error}",
+            hint="free some space on that disk; a few MiB are enough for the node to serve "
+            "the binlog that it already has",
+        )
+    if _LOCKED_BY_THIS_PROCESS_MESSAGE in text or (
+        _LOCK_FILE_MESSAGE in text and _LOCKED_BY_OTHER_PROCESS_MESSAGE in text
+    ):
+        return DirectoryInUseError(f"the database {path} is in use: {error}")
+    found = _translate_error_by_message(path, error)
+    return found or StorageError(f"cannot open the database {path}: {error}")
+
+
+def translate_operation_error(path: Path, operation: str, error: Exception) -> StorageError:
+    """Translate an exception from an `operation` (such as "writing") on the open RocksDB database into a StorageError
+    with advice for the operator. An unrecognized error becomes FatalStorageError, which ends the process.
+    """
+    return _translate_error_by_message(path, error) or FatalStorageError(f"{operation} the database {path}: {error}")
+
+
+def _translate_error_by_message(path: Path, error: Exception) -> StorageError | None:
+    text = str(error).lower()
+    if any(words in text for words in _PERMISSION_MESSAGES):
+        return StorageError(
+            f"no permission to use the database {path}: {error}",
+            hint="the user that runs this node must own the data directory and everything in it",
+        )
+    if _TOO_MANY_FILES_MESSAGE in text:
+        return StorageError(
+            f"the database {path} cannot be used: {error}",
+            hint="raise the limit of open files (ulimit -n, LimitNOFILE)",
+        )
+    if _NEWER_VERSION_MESSAGE in text:
+        return NewerDataFormatError(f"the database {path} was written by a later version: {error}")
+    if text.startswith(_CORRUPTION_PREFIX) or _MISSING_FILE_MESSAGE in text:
+        return DamagedDatabaseError(path, str(error))
+    return None
+
+
+def reject_logs_that_hang_rocksdb(directory: Path) -> None:
+    """Before RocksDB opens the database in `directory`, scan its MANIFEST and write-ahead log files for a damaged
+    record type that would make RocksDB hang. Raises CorruptRecordError if there is one, and OSError. This call blocks.
+    """
+    for path in (*directory.glob("MANIFEST-*"), *directory.glob("*.log")):
+        with path.open("rb") as opened:
+            begin = 0
+            while block := opened.read(_ROCKSDB_LOG_BLOCK_BYTES):
+                _reject_recycled_record_types(path, begin, block)
+                begin += len(block)
+
+
+def _reject_recycled_record_types(path: Path, begin: int, block: bytes) -> None:
+    at = 0
+    while at + _RECORD_HEADER_STRUCT.size <= len(block):
+        _, length, kind = _RECORD_HEADER_STRUCT.unpack_from(block, at)
+        if kind in _RECYCLED_RECORD_TYPES:
+            raise CorruptRecordError(
+                path, begin + at, f"RocksDB's log file has a record of kind {kind}, which this database never writes"
+            )
+        if not kind:
+            # Stop checking this block of RocksDB's log at a record of type 0. That is either unwritten space, or damage
+            # that RocksDB's own checksum will detect.
+            return
+        at += _RECORD_HEADER_STRUCT.size + length

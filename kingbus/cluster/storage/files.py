@@ -2,6 +2,9 @@
 
 Tests replace the interface to count reads, make a write or sync fail, or simulate a power cut between any two
 operations. `LocalFileSystem` is the real implementation.
+
+`overwrites_in_place` finds out from /proc/self/mountinfo whether a directory's file system overwrites data in place, as
+ext4 and XFS do. On such file systems, pre-filling the Raft log with zeros makes syncs faster.
 """
 
 import errno
@@ -14,35 +17,43 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from threading import BoundedSemaphore, Lock
-from typing import Protocol
+from typing import Final, Protocol
 
 from kingbus.base import files as durable_files
 from kingbus.base.files import folder_exists
 from kingbus.base.syscalls import read_from_page_cache
-from kingbus.cluster.storage import mounts
 from kingbus.cluster.storage.errors import DirectoryInUseError
 
 Buffer = bytes | bytearray | memoryview
 
 WRITE_SYSCALL_BYTES_MAX = 1 << 30
 """The maximum number of bytes in one write system call. Linux itself stops a little below 2 GiB."""
+
 BACKGROUND_CLOSE_BYTES_MIN = 4 << 20
 """Removed files of this size or more are closed in the background.
 
 Freeing the pages and blocks of a removed file takes about 0.5 ms for each MiB.
 """
+
 BACKGROUND_CLOSE_FREE_SPACE_FACTOR = 4
 """A deleted file is normally closed in the background. It is closed at once, to free its space sooner, if the free disk
 space is less than this many times the file's size.
 """
+
 BACKGROUND_CLOSE_FILES_MAX = 128
 
 _file_closing_executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="closer")
+
 _background_close_slots = BoundedSemaphore(BACKGROUND_CLOSE_FILES_MAX)
+
 _READ_AHEAD_BYTES = 128 << 10
 """Linux's default limit in bytes for one read-ahead request (posix_fadvise with WILLNEED). The kernel ignores the rest
 of a larger request, so larger ranges are requested in pieces.
 """
+
+_MOUNTINFO_PATH: Final = Path("/proc/self/mountinfo")
+
+_IN_PLACE_OVERWRITE_FILE_SYSTEMS: Final = frozenset({b"ext4", b"xfs"})
 
 
 def is_out_of_disk_space(error: OSError) -> bool:
@@ -244,7 +255,7 @@ class LocalFileSystem:
         return stats.f_bavail * stats.f_frsize
 
     def overwrites_in_place(self, directory: Path) -> bool:
-        return mounts.overwrites_in_place(directory)
+        return overwrites_in_place(directory)
 
     def cache_in_small_pages(self, fd: int, offset: int, length: int) -> None:
         with suppress(OSError):
@@ -447,3 +458,31 @@ class ReadOnlyDescriptorPool:
             self._files.close(old)
         for old in removed:
             self._files.close_deleted_file(old)
+
+
+def overwrites_in_place(directory: Path) -> bool:
+    """Return whether `directory` is on a file system that overwrites file data in place without journaling the data:
+    XFS, or ext4 without `data=journal`. Returns False if the mount table cannot be read.
+    """
+    try:
+        return device_overwrites_in_place(_MOUNTINFO_PATH.read_bytes(), directory.stat().st_dev)
+    except OSError:
+        return False
+
+
+def device_overwrites_in_place(mount_table: bytes, device: int) -> bool:
+    """Return whether `mount_table`, the content of /proc/self/mountinfo, lists `device` as XFS, or as ext4 without
+    `data=journal`.
+
+    Any other file system gives False: btrfs, ZFS and bcachefs put each write into new blocks, tmpfs has no blocks, and
+    the disk behind a network file system is unknown.
+    """
+    number = b"%d:%d" % (os.major(device), os.minor(device))
+    for line in mount_table.split(b"\n"):
+        mount, _, file_system = line.partition(b" - ")
+        if mount.split(b" ")[2:3] == [number]:
+            # In a line of /proc/self/mountinfo, the fields after " - " are the file system type, the source device and
+            # the mount options.
+            fields = file_system.split(b" ")
+            return fields[0] in _IN_PLACE_OVERWRITE_FILE_SYSTEMS and b"data=journal" not in fields[-1].split(b",")
+    return False

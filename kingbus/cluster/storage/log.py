@@ -34,12 +34,13 @@ from kingbus.cluster.storage.at_rest import (
     LogEncodingSettings,
     LogEncodingStatus,
     LogEncryptionKeyring,
+    decrypt_span_summary,
+    encrypt_span_summary,
 )
 from kingbus.cluster.storage.crash_scan import TornWriteRemains
 from kingbus.cluster.storage.errors import DiskFullError, FatalStorageError, StorageError
 from kingbus.cluster.storage.files import FileSystem, LocalFileSystem
 from kingbus.cluster.storage.layout import LOCK_FILE
-from kingbus.cluster.storage.note_seal import decrypt_span_summary, encrypt_span_summary
 from kingbus.cluster.storage.open_log import LogOpener, OpenedLogState, open_log_read_only
 from kingbus.cluster.storage.record import LogStart
 from kingbus.cluster.storage.segment import Segment

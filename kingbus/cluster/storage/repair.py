@@ -30,7 +30,7 @@ from kingbus.cluster.storage.crash_scan import (
 from kingbus.cluster.storage.errors import CorruptRecordError, StorageError
 from kingbus.cluster.storage.files import FileSystem, LocalFileSystem, open_descriptor, write_all_buffers
 from kingbus.cluster.storage.layout import LOCK_FILE
-from kingbus.cluster.storage.packed_writer import PackedSegmentWriter
+from kingbus.cluster.storage.packing import PackedSegmentWriter
 from kingbus.cluster.storage.record import (
     CRC_BYTES,
     ENTRY_TYPES_BY_NUMBER,

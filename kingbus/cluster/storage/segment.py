@@ -11,7 +11,7 @@ from the log: the log is the result of reading all records. So bytes never chang
 valid beginning of the segment. A segment never contains entries below its first index: a truncation that reaches
 further back begins a new segment, which names the one that it continues.
 
-A closed segment may be replaced as a whole by its packed form, see `packed_writer`. That has the same name and the same
+A closed segment may be replaced as a whole by its packed form, see `packing`. That has the same name and the same
 entries, in blocks, and its index has a point for each block.
 """
 

@@ -1,5 +1,5 @@
 """Finds members whose logs differ, and keeps them apart.
 
-`comparer` asks the members and acts, `summary` is what they exchange, `judgement` decides, and `advice` words the
-problem for the status.
+`comparer` asks the members for summaries of their logs and acts. `judgement` decides, and words the problem for the
+status.
 """

@@ -2,44 +2,71 @@
 
 Members whose logs differ exchange nothing but further comparisons. A node that differs from a voter serves replicas
 only if a majority has its log. Otherwise it records the differences in its directory, so that they outlast a restart.
+
+Members describe their logs to each other in a form that does not depend on the version of kingbus, or on how the log is
+stored.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from hashlib import sha256
 from math import inf
 from typing import Final
 
 import trio
 from google.protobuf.message import DecodeError
 
+from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
-from kingbus.base.pb.peer_pb2 import LogDifference, LogDifferences, LogSummary
+from kingbus.base.pb.peer_pb2 import ChannelGtids, EntryHash, LogDifference, LogDifferences, LogSummary
 from kingbus.base.problems import Problem
 from kingbus.base.tasks import BroadcastNotification
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.cluster.node.status import NodeStatus
 from kingbus.cluster.storage.directory import DataDirectory
 from kingbus.cluster.storage.errors import StorageError
 from kingbus.cluster.storage.layout import LOG_DIFFERENCES_FILE
 from kingbus.cluster.storage.log import RaftLogStore
-from kingbus.daemon.comparison.advice import Side, describe_difference
-from kingbus.daemon.comparison.judgement import find_difference, is_majority, may_serve, revise
-from kingbus.daemon.comparison.summary import hash_entries_up_to, summarize
+from kingbus.daemon.comparison.judgement import (
+    Side,
+    describe_difference,
+    find_difference,
+    is_majority,
+    may_serve,
+    revise,
+)
 from kingbus.mysql.protocol.errors import MySQLError, log_differs_error
+from kingbus.raft.errors import RaftError
+from kingbus.raft.types import Entry, EntryType
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.transport.errors import CallRefusedError, HelloRefusedError, TransportError
 from kingbus.transport.transport import Transport
 
 COMPARE_RPC_METHOD: Final = "compare-logs"
+
 COMPARE_RPC_SECONDS_MAX: Final = 5.0
+
 READ_SECONDS_MAX: Final = 3.0
+
 ROUTINE_SECONDS: Final = 30.0
+
 WATCHFUL_SECONDS: Final = 2.0
 """The pause between comparisons while a member differs, or has not caught up since it connected."""
+
 RETRY_SECONDS: Final = 0.1
+
 _log = get_logger("daemon")
+
+HASHED_ENTRIES_MAX: Final = 16
+"""One entry is not enough, because a new leader's empty entry or a repeated command may be equal in different logs."""
+
+HASHED_BYTES: Final = 256 << 10
+
+GTID_INTERVALS_MAX: Final = 4000
+"""Sets beyond this total are left out, so that a summary fits into one reply."""
 
 
 @dataclass(slots=True)
@@ -312,3 +339,61 @@ class LogComparer:
             return {}
         # `storage recover` gives the cluster a new id, and so makes this log the right one.
         return dict(record.members) if record.cluster_id == self._node.cluster.cluster_id else {}
+
+
+def summarize(status: NodeStatus, store: RaftLogStore, relays: RelayStateMachine, log_id: int) -> LogSummary:
+    """Describe this node's log as of now, without hashes of entries."""
+    # Raft's own commit index may cover stored entries that a pending write is about to replace.
+    committed = min(max(status.applied, store.initial_state()[0].commit), store.last_index())
+    summary = LogSummary(
+        log_id=log_id,
+        term=status.term,
+        leader=status.leader_id,
+        leads=status.role == "leader",
+        last_index=status.last_index,
+        stored_index=store.last_index(),
+        committed=committed,
+        applied=relays.applied_index,
+    )
+    if status.is_installing:
+        summary.committed = summary.stored_index = 0
+        return summary
+    with suppress(KingbusError, RaftError):
+        summary.committed_term = store.term(committed)
+    room = GTID_INTERVALS_MAX
+    summary.has_all_gtids = True
+    for name, channel in {"": relays.default, **relays.named}.items():
+        state = channel.state
+        if not state.files:
+            # Until the first file, a new start position may replace the executed set. Afterwards the set only grows.
+            continue
+        room -= state.executed.interval_count + state.purged.interval_count
+        if room < 0 or (state.source is not None and state.source.gtid_mode not in {"", "ON"}):
+            summary.has_all_gtids = False
+            continue
+        stored = state.executed.subtract(state.purged).subtract(state.accepted_lost_gtids)
+        summary.channels.append(
+            ChannelGtids(number=state.channel, name=name, executed=state.executed.encode(), stored=stored.encode())
+        )
+    return summary
+
+
+def hash_entry(entry: Entry) -> EntryHash:
+    # Each founder writes the first membership entries from its own configuration, so their bytes may differ.
+    data = entry.data if entry.type is EntryType.NORMAL else b"members"
+    # Not the entry's CRC32: that is blind to the content of a binlog event, which ends with its own CRC32.
+    return EntryHash(index=entry.index, term=entry.term, sha256=sha256(data).digest())
+
+
+def hash_entries_up_to(store: RaftLogStore, ends: Iterable[int]) -> list[EntryHash]:
+    """Hash the last entries up to each of `ends`, as far as they are neither purged nor damaged. This call blocks."""
+    found: dict[int, EntryHash] = {}
+    for end in ends:
+        size = 0
+        with suppress(KingbusError, RaftError):
+            for index in range(end, max(end - HASHED_ENTRIES_MAX, store.first_index() - 1), -1):
+                if index not in found and size < HASHED_BYTES:
+                    (entry,) = store.read(index, index + 1, HASHED_BYTES)
+                    found[index] = hash_entry(entry)
+                    size += len(entry.data)
+    return list(found.values())

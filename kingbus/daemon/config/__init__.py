@@ -1,8 +1,8 @@
 """Loads and validates the YAML configuration of a kingbus node.
 
 `model` defines the keys, and `constraints` checks the rules that involve several keys. `exposure` says what a port
-on the network needs. `loading`, `yaml_file` and `values` parse the file and its values. `messages` and `flaws` produce
-error messages that never reveal secrets.
+on the network needs. `loading` and `values` parse the file and its values. The error messages of `loading` and `flaws`
+never reveal secrets.
 `credentials` reads the password, token and certificate files that the configuration names.
 `installed` has what the node shares with `setup install`, and `shared_keys` the keys on which members must agree.
 """

@@ -2,14 +2,18 @@
 
 The file provides only initial values. Afterwards the Raft log has precedence, and differences are reported as warnings.
 There are exceptions: what a standalone node's command line names overrides its log, a changed password file is always
-applied (see `given_password`), and so is a changed source with `apply-changes` (see `source_topic`).
-This module must not depend on how anything is replicated.
+applied (see `given_password`), and so is a changed source with `apply-changes` (see `source_topic`). This module must
+not depend on how anything is replicated.
+
+The administrator that `auth.first-admin` names is created here too, once in the life of a cluster.
 """
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import KW_ONLY, dataclass, field, replace
+from functools import partial
 
 from kingbus.admin.api.errors import BadRequestError, ConflictError
+from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.channels.described_source import DescribedSource
 from kingbus.admin.channels.listener import ReplicaPortController
 from kingbus.admin.channels.models import AddChannel
@@ -18,11 +22,12 @@ from kingbus.admin.channels.source_keys import list_values
 from kingbus.admin.channels.stored_source import CHANGE_PASSWORD_PATH
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.service.operations import AdminOperationRegistry
+from kingbus.admin.users.changes import FIRST_ADMIN_PATH
 from kingbus.base import log
 from kingbus.base.errors import ConfigProblem, KingbusError
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.inputs.logins import encode_login
-from kingbus.base.pb.command_pb2 import SourceConfig, TlsOptions
+from kingbus.base.pb.command_pb2 import SourceConfig, TlsOptions, User
 from kingbus.base.problems import ProblemCode
 from kingbus.base.security.secrets import Secret
 from kingbus.base.texts import quote_shell_words
@@ -31,10 +36,10 @@ from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.daemon.config import ChannelServerSection, Config, ServerSection, SourceSection
 from kingbus.daemon.config import TlsOptions as ConfiguredTls
 from kingbus.daemon.config.credentials import SERVER_PASSWORD_ENV_VARIABLE, SOURCE_PASSWORD_ENV_VARIABLE
-from kingbus.daemon.configured.password_memory import PasswordDigestStore
+from kingbus.daemon.configured.given_password import PasswordDigestStore
 from kingbus.daemon.startup.options import NodeOptions
 from kingbus.mysql.servers.server_info import AUTO_MODE
-from kingbus.relay.accounts.users import matches_stored_password, stored_fast_auth_digest
+from kingbus.relay.accounts.users import ADMIN, build_user_record, matches_stored_password, stored_fast_auth_digest
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.source.monitor.group_role import encode_follow_option
 from kingbus.relay.source.session_plan import describe_invalid_source_config, encode_connect_timeout_for_raft
@@ -450,3 +455,25 @@ class ReplicaPortInitializer:
             f"the file, or store its values at this node: `{stop}`, "
             f"`kingbus server start {quote_shell_words([*channel, *words])}`"
         )
+
+
+class FirstAdmin:
+    """Offers the configured account to the leader, until the Raft log records such an offer."""
+
+    def __init__(
+        self, options: NodeOptions, *, relays: RelayStateMachine, forward: Forward, runner: ThreadRunner
+    ) -> None:
+        self._name = options.config.auth.first_admin
+        self._password = options.credentials.first_admin_password
+        self._relays = relays
+        self._forward = forward
+        self._runner = runner
+        self._user: User | None = None
+
+    async def step(self) -> None:
+        if self._password is None or self._relays.state.had_first_admin:
+            return
+        if self._user is None:
+            build = partial(build_user_record, native=False)
+            self._user = await self._runner(build, self._name, self._password.reveal(), [ADMIN])
+        await self._forward("PUT", FIRST_ADMIN_PATH, self._user)

@@ -1,4 +1,6 @@
-"""Applies the changed `source` sections of files that have `apply-changes`."""
+"""Applies the changed password files of the sources, and the changed `source` sections of files that have
+`apply-changes`.
+"""
 
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping
@@ -9,21 +11,33 @@ import trio
 
 from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.channels.described_source import DescribedSource, ReturnRefusedError, SwitchRefusedError
+from kingbus.admin.channels.models import SourcePassword
+from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.channels.source_keys import SETTLED_KEYS, list_values
 from kingbus.base import log
 from kingbus.base.errors import KingbusError
 from kingbus.base.problems import Problem, ProblemCode
 from kingbus.daemon.configured.cut_files import refuse_cut_tls
+from kingbus.daemon.configured.given_password import ConfiguredPasswordWatcher
 from kingbus.daemon.configured.initial import to_stored_source_config
 from kingbus.daemon.configured.node_files import NodeFiles
 from kingbus.daemon.configured.statements import Change, Statement
 from kingbus.relay.source.receiver import BinlogReceiver
 
+_KEY: Final = "source.password-file"
+
 _log = log.get_logger("daemon")
 
 RETRY_SECONDS: Final = 30.0
 """The pause after a refusal. A try may cost a refused login, or interrupt the pulling for some seconds."""
+
 _PASSWORD: Final = "password"
+
+
+class ChannelWithPassword(Protocol):
+    source: SourceOperations
+    receiver: BinlogReceiver
+    source_password: ConfiguredPasswordWatcher
 
 
 class ChannelWithSource(Protocol):
@@ -45,7 +59,8 @@ def _name_subject(channel: str) -> str:
 class SourceTopic:
     """The subjects `source` and `channels.NAME.source`. Implements `Topic`.
 
-    A statement has the password too, since another account or server may need it before `password_topic` can store it.
+    A statement has the password too, since another account or server may need it before `SourcePasswordTopic` can
+    store it.
     """
 
     retry_seconds_max = 5.0
@@ -129,3 +144,67 @@ def _read_descriptions(files: NodeFiles) -> Iterator[tuple[str, _Description]]:
             values = list_values(source)
             statement = Statement({**values, _PASSWORD: password}, may_be_cut="mode" not in tls.model_fields_set)
             yield _name_subject(name), _Description(values, str(section.password_file or ""), statement)
+
+
+def password_subject(channel: str) -> str:
+    return f"channels.{channel}.{_KEY}" if channel else _KEY
+
+
+class SourcePasswordTopic:
+    """The subjects `source.password-file` and `channels.NAME.source.password-file`. Implements `Topic`."""
+
+    retry_seconds_max = 300.0
+    history_keys: Collection[str] = ()
+
+    def __init__(self, channels: Callable[[], Mapping[str, ChannelWithPassword]]) -> None:
+        self._channels = channels
+        self._retried: set[str] = set()
+
+    def owns(self, subject: str) -> bool:
+        return not subject.startswith("users.") and subject.endswith(_KEY)
+
+    def _find(self, subject: str) -> ChannelWithPassword | None:
+        return next((each for name, each in self._channels().items() if password_subject(name) == subject), None)
+
+    def describe(self, files: NodeFiles, noted: Collection[str]) -> Mapping[str, Statement]:
+        return dict(self._describe(files, noted))
+
+    def _describe(self, files: NodeFiles, noted: Collection[str]) -> Iterator[tuple[str, Statement]]:
+        config, channels = files.config, self._channels()
+        for name, source in (("", config.source), *((each.name, each.source) for each in config.channels)):
+            if name not in channels or source is None or source.password_file is None:
+                continue
+            subject, password = password_subject(name), files.passwords.get(source.password_file)
+            watcher = channels[name].source_password
+            is_news, is_known = watcher.awaits_majority, not watcher.is_comparing
+            # A cluster whose files never change gets no note.
+            if password and (is_news or subject in noted or (config.apply_changes and is_known)):
+                yield subject, Statement({"user": source.user, "password": password}, is_news=is_news)
+
+    def held(self, subject: str) -> str:
+        channel = self._find(subject)
+        return channel.source.stored.password() if channel is not None else ""
+
+    async def may_retry(self, subject: str) -> bool:
+        """Allow a login while the relay does not pull, and one more once the source refuses the stored password.
+
+        Further failed logins could lock the account that still works.
+        """
+        if (channel := self._find(subject)) is None or (status := channel.receiver.status()).status != "running":
+            return True
+        if all(each.code != ProblemCode.SOURCE_PASSWORD for each in status.problems):
+            self._retried.discard(subject)
+            return False
+        is_first = subject not in self._retried
+        self._retried.add(subject)
+        return is_first
+
+    async def apply(self, subject: str, change: Change) -> None:
+        channel = self._find(subject)
+        if channel is None or "password" not in change.changed:
+            return
+        stored = channel.source.stored.find_password_for_user(change.text("user"))
+        if stored is not None and stored != change.values["password"]:
+            await channel.source.stored.change_password(SourcePassword(mysql_password=change.text("password")))
+            self._retried.discard(subject)
+            _log.info("a changed password was stored in the log", origin=subject)

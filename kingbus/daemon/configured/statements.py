@@ -3,12 +3,16 @@
 The files make a *statement* about each *subject*, such as `users.cdc`. The log has a *note* of what they last said. A
 statement counts once a majority of the voters makes it and it differs from the note. So a file that has not changed
 undoes no command or failover, and a member with an older file is outvoted.
+
+A *history* tells a rollback of the files from older files that have become the majority, as when members are removed. A
+*witness* is a member whose files have made the noted statement. If a witness offers an earlier value, its files have
+gone back. Any other member may just never have got the change.
 """
 
 import hashlib
 import json
 from base64 import b64decode, b64encode
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Final, Self
@@ -17,9 +21,12 @@ from kingbus.base.pb.command_pb2 import FileNote, Sealed
 from kingbus.base.security.secrets import ClusterKeyring, Secret, WrongKeyError
 
 _NOTE_CIPHER_CONTEXT: Final = "file-note"
+
 _OFFER_CIPHER_CONTEXT: Final = "file-offer"
 
 Values = Mapping[str, str | Secret]
+
+_VALUES_MAX: Final = 32
 
 
 def digest(value: str | Secret) -> str:
@@ -147,3 +154,35 @@ def find_agreed(offers: Mapping[int, Statement], voters: Collection[int]) -> Sta
             is_news = 2 * sum(each.is_news for each in same) > len(voters)
             return Statement(statement.values, is_news=is_news, may_be_cut=all(each.may_be_cut for each in same))
     return None
+
+
+def name_history(subject: str) -> str:
+    """Return the subject of the note that holds a history. No topic owns it, so it outlasts the subject's own note."""
+    return f"history:{subject}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class History:
+    values: tuple[str, ...] = ()
+    """The digests that the files have had, each as `KEY=DIGEST`, the oldest first."""
+    witnesses: frozenset[int] = frozenset()
+
+    @classmethod
+    def from_note(cls, note: Note) -> Self:
+        values, witnesses = (note.said.get(key, "").split() for key in ("values", "witnesses"))
+        return cls(values=tuple(values), witnesses=frozenset(map(int, witnesses)))
+
+    def to_note(self) -> Note:
+        return Note(said={"values": " ".join(self.values), "witnesses": " ".join(map(str, sorted(self.witnesses)))})
+
+    def list_outdated(self, digests: Mapping[str, str], supporters: Collection[int]) -> frozenset[str]:
+        """List the keys that have had these values before, unless a witness is among the supporters."""
+        if not self.witnesses.isdisjoint(supporters):
+            return frozenset()
+        return frozenset(key for key, each in digests.items() if f"{key}={each}" in self.values)
+
+    def extend(self, said: Iterable[Mapping[str, str]], keys: Collection[str], supporters: Collection[int]) -> Self:
+        """Add the `keys` of these statements. `supporters` have made the last one."""
+        new = [f"{key}={each[key]}" for each in said for key in keys if key in each]
+        values = dict.fromkeys([*(each for each in self.values if each not in new), *new])
+        return type(self)(values=tuple(values)[-_VALUES_MAX:], witnesses=frozenset(supporters))

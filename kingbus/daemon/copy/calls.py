@@ -8,6 +8,7 @@ methods are safe to repeat.
 | `copy-end` | `token`; `damaged`, the index of a corrupt Raft entry | nothing |
 """
 
+from dataclasses import dataclass
 from typing import Final
 
 DONOR_STATUS_RPC_METHOD: Final = "copy-standing"
@@ -36,3 +37,18 @@ this size blocks the event loop for less time than a commit takes.
 
 The downloading peer always requests this size, so that parallel reads are never cut short and leave no gaps.
 """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DonorStatus:
+    """A peer's report of its Raft log range and its load. A lagging member compares these reports to choose the peer
+    (the donor) whose data files it copies.
+
+    `refusal` says why the peer does not offer its files, and is empty if the peer does.
+    """
+
+    first: int = 0
+    applied: int = 0
+    leads: bool = False
+    recipients: int = 0
+    refusal: str = ""

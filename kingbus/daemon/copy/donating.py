@@ -24,7 +24,7 @@ from kingbus.cluster.storage.errors import StorageError
 from kingbus.cluster.storage.log import RaftLogStore
 from kingbus.cluster.storage.state_store import StateStore
 from kingbus.daemon.copy import calls
-from kingbus.daemon.copy.choice import DonorStatus
+from kingbus.daemon.copy.calls import DonorStatus
 from kingbus.transport.errors import CallRefusedError
 from kingbus.transport.transport import Transport
 

@@ -2,11 +2,14 @@
 
 This module pauses Raft replication during the download, and resumes it if the download fails. The caller installs the
 downloaded files, because the node must be closed for that.
+
+Two functions without I/O decide whether a lagging member should download the files instead of replaying the Raft log,
+and rank the peers to download from.
 """
 
 import json
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field, fields
 from pathlib import Path
@@ -28,12 +31,7 @@ from kingbus.cluster.storage.directory import remove_damaged_databases
 from kingbus.cluster.storage.errors import StorageError
 from kingbus.cluster.storage.log import RaftLogStore
 from kingbus.daemon.copy import calls
-from kingbus.daemon.copy.choice import (
-    ENTRIES_BEHIND_FOR_FILE_COPY_MIN,
-    DonorStatus,
-    is_file_copy_cheaper_than_replay,
-    rank_donors,
-)
+from kingbus.daemon.copy.calls import DonorStatus
 from kingbus.daemon.copy.download import Download, StagedDataFileCopy
 from kingbus.transport.errors import TransportError
 from kingbus.transport.transport import Transport
@@ -41,20 +39,43 @@ from kingbus.transport.transport import Transport
 _log = log.get_logger("copy")
 
 RAFT_LAG_POLL_SECONDS: Final = 1.0
+
 DONOR_STATUS_CALL_SECONDS_MAX: Final = 2.0
+
 ROUND_TRIP_SAMPLES: Final = 4
 """The number of requests used to measure the round-trip time to a peer, of which the quickest counts.
 
 One request is not enough: the first may have to open a connection, and any request may find the peer busy.
 """
+
 DOWNLOAD_RETRY_SECONDS: Final = 0.25
+
 DONOR_SEARCH_SECONDS_MAX: Final = 5.0
 """How long a lagging member declines the leader's Raft entries while it looks for a peer whose files it can copy."""
+
 FAILED_DOWNLOAD_ATTEMPTS_MAX: Final = 5
 """A member stops trying to download a peer's data files after this many failed attempts that made no progress."""
+
 COPY_RETRY_SECONDS_MIN, COPY_RETRY_SECONDS_MAX = 10.0, 600.0
 """The range of the backoff in seconds before a lagging member looks again for a peer whose files it can copy. Meanwhile
 the member replays the Raft log.
+"""
+
+ENTRIES_BEHIND_FOR_FILE_COPY_MIN: Final = 20_000
+"""A member must be at least this many Raft entries behind before it copies a peer's data files instead of replaying the
+entries.
+
+Replaying this many entries takes about 3 s, several times as long as the internal restart that installs a copy.
+"""
+
+REPLAY_TO_INDEX_COPY_COST_RATIO: Final = 20
+"""The cost of replaying one Raft entry, relative to the cost of copying that entry's rows in a peer's index database.
+This lower bound is used to decide whether copying a peer's files is cheaper than replaying the log.
+"""
+
+ROUND_TRIP_TOLERANCE_SECONDS: Final = 0.03
+"""When a member chooses the peer whose files to copy, round-trip times that differ by less than this count as equal,
+because load alone varies them by as much.
 """
 
 
@@ -231,3 +252,35 @@ class Recipient:
         with self.node.gate.pause_applying_during_copy():
             await self.runner(remove_damaged_databases, self.data_dir)
             return await self._download.run(self.data_dir, self.store, self.keys)
+
+
+def is_file_copy_cheaper_than_replay(peer: DonorStatus, *, applied: int, entries_min: int) -> bool:
+    """Return whether copying the data files of `peer` is cheaper than replaying the Raft entries after the index
+    `applied`.
+
+    A copy has the extra cost of transferring the peer's whole index database, including rows that this member already
+    has. Entries that the peer has purged cost nothing either way.
+    """
+    start = peer.first - 1
+    lacking, held = peer.applied - max(applied, start), max(0, applied - start)
+    return lacking >= entries_min + held // REPLAY_TO_INDEX_COPY_COST_RATIO
+
+
+def rank_donors(peers: Mapping[int, DonorStatus], round_trips: Mapping[int, float], *, entries_min: int) -> list[int]:
+    """Return the ids of the peers whose data files a lagging member could copy, best first.
+    `round_trips` are in seconds.
+
+    The criteria, in order, prefer a peer that is up to date, has a short round trip, is not the leader, and is not
+    serving another download.
+    """
+    newest = max((each.applied for each in peers.values()), default=0)
+    willing = [member_id for member_id, peer in peers.items() if not peer.refusal]
+    nearest = min((round_trips[each] for each in willing), default=0.0)
+
+    def cost(member_id: int) -> tuple[int, ...]:
+        peer = peers[member_id]
+        lag = (newest - peer.applied) // entries_min
+        distance = int((round_trips[member_id] - nearest) / ROUND_TRIP_TOLERANCE_SECONDS)
+        return lag, distance, peer.leads, peer.recipients, member_id
+
+    return sorted(willing, key=cost)

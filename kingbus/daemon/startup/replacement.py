@@ -1,11 +1,18 @@
-"""Lets a node that lost its data rejoin its cluster after an operator has run `kingbus member replace`.
+"""Lets a node that lost its data rejoin its cluster after an operator has run `kingbus member replace`, and deletes
+what a start that came to nothing has left.
 
 The node's configuration may name no other member, so the node waits for an existing member to connect and invite it.
-Files left by a failed start before the replacement are deleted. This module must not depend on how a node runs.
+Files left by a failed start before the replacement are deleted.
+
+The files that `kingbus join` has created in the data directory are deleted if the cluster refuses the join. Otherwise
+each failed attempt would leave an unused directory behind, including the large ballast file that reserves disk space.
+This module must not depend on how a node runs.
 """
 
 import os
 import shutil
+from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -28,6 +35,7 @@ from kingbus.cluster.storage.files import LocalFileSystem
 from kingbus.cluster.storage.layout import (
     CLUSTER_KEY_FILE,
     FILES_CREATED_AS_MEMBER,
+    FILES_CREATED_BEFORE_JOINING,
     GUARD_DIRECTORY,
     LOST_LOG_MARKER_FILE,
     UNCONFIRMED_EMPTY_LOG_FILE,
@@ -44,10 +52,12 @@ new cluster.
 
 This leaves time for a member whose previous connection attempt must first time out.
 """
+
 LOOPBACK_PEER_CONNECT_WAIT_SECONDS: Final = 1.2 * INVITATION_INTERVAL_SECONDS
 """How long a node with an empty data directory and a loopback address waits for an existing member to connect. The wait
 is short because failed connection attempts on loopback need no timeout.
 """
+
 INVITATION_WAIT_SECONDS: Final = 5.0
 """How long a node waits for the invitation once somebody has connected to it."""
 
@@ -134,6 +144,28 @@ def delete_member_files(config: Config, directory: DataDirectory) -> None:
 
 def _is_same_file(path: Path, other: Path | None) -> bool:
     return other is not None and path.resolve() == other.resolve()
+
+
+def prepare_directory_cleanup(path: Path) -> Callable[[], None]:
+    """Return a cleanup function for a refused `kingbus join`, which deletes the files and directories that the attempt
+    created under `path`.
+
+    Call this before opening the data directory: it notes which files already exist, and the cleanup keeps those.
+    """
+    missing = [each for each in (path, *path.parents) if not path_exists(each)]
+    made = [path / name for name in FILES_CREATED_BEFORE_JOINING if not path_exists(path / name)]
+
+    def clean_up() -> None:
+        for each in made:
+            if folder_exists(each):
+                shutil.rmtree(each, ignore_errors=True)
+            else:
+                each.unlink(missing_ok=True)
+        with suppress(OSError):  # Keep a directory that is not empty, for which `rmdir` fails.
+            for directory in missing:
+                directory.rmdir()
+
+    return clean_up
 
 
 def rejoin_instructions(config: Config) -> str:

@@ -3,10 +3,12 @@ error leaves the data directory unchanged.
 
 This module must not depend on what is served on the sockets. The MySQL ports for replicas open and close while the node
 runs, so this module only checks that the first such port is free.
+
+If the peer port cannot be bound, this module also tells a clone from a machine that has no address yet.
 """
 
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 
 from kingbus.base.inputs.addresses import Address
@@ -18,9 +20,12 @@ from kingbus.base.net.sockets import (
     open_listeners,
     open_listening_socket,
 )
+from kingbus.cluster.node.discovery import HEALTH_RPC_METHOD, PEER_QUERY_SECONDS_MAX
 from kingbus.cluster.storage.directory import read_identity_file
-from kingbus.daemon.startup.foreign_address import raise_if_member_runs_elsewhere
 from kingbus.daemon.startup.options import NodeOptions
+from kingbus.daemon.tls.peer_tls import PeerTlsConnector
+from kingbus.transport.call import call_url, stranger_hello
+from kingbus.transport.errors import CloneError, TransportError
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,6 +86,21 @@ async def open_sockets(options: NodeOptions, stack: ExitStack) -> BoundNodeSocke
         admin=listen_or_pick_free_port(config.admin_listen_address, "admin-url"),
         metrics=listen_or_pick_free_port(config.metrics_addr, "metrics-addr"),
     )
+
+
+async def raise_if_member_runs_elsewhere(options: NodeOptions) -> None:
+    """Raise CloneError if this very member answers at the peer port's address, which is not this machine's."""
+    identity, address = read_identity_file(options.config.data_dir), options.peer_listen_address
+    if identity is None or address is None or not (identity.cluster_id and identity.member_id):
+        return
+    # Any other member or cluster refuses this handshake.
+    hello, url = stranger_hello(), str(options.config.peer_url)
+    hello.cluster_id, hello.receiver = identity.cluster_id, identity.member_id
+    dial, reply = PeerTlsConnector(None).dial, None
+    with suppress(TransportError):
+        reply = await call_url(url, HEALTH_RPC_METHOD, timeout_seconds=PEER_QUERY_SECONDS_MAX, hello=hello, dial=dial)
+    if reply is not None:
+        raise CloneError(name=identity.name, urls=[url], teller="this machine")
 
 
 async def check_replica_port_is_free(options: NodeOptions) -> None:

@@ -74,18 +74,24 @@ from kingbus.cluster.storage.snapshot_files import (
 from kingbus.cluster.storage.state_store import StateStore
 from kingbus.daemon.config import Config
 from kingbus.daemon.config.exposure import needs_certificates_from_start
-from kingbus.daemon.startup.blank_directory import POLL_SECONDS, is_blank, wait_until_quiet
-from kingbus.daemon.startup.discovery import StartupPeerClient
 from kingbus.daemon.startup.listed_join import joins_by_itself
 from kingbus.daemon.startup.options import NodeOptions, StartRefusedError
-from kingbus.daemon.startup.refused_start import prepare_directory_cleanup
+from kingbus.daemon.startup.peer_client import StartupPeerClient
 from kingbus.daemon.startup.removed_member import discard_removed_member, has_new_file
 from kingbus.daemon.startup.replacement import (
     delete_member_files,
     has_only_failed_start_files,
     is_unconfirmed_founding,
+    prepare_directory_cleanup,
 )
-from kingbus.daemon.startup.waiting import DirectoryFilledError, FoundersChangedError, WaitingRoom
+from kingbus.daemon.startup.waiting import (
+    POLL_SECONDS,
+    DirectoryFilledError,
+    FoundersChangedError,
+    WaitingRoom,
+    is_blank,
+    wait_until_quiet,
+)
 from kingbus.daemon.trial import starts_as_trial_restore
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.state.retention import compute_rocksdb_disk_budget, limit_segment_size

@@ -1,18 +1,23 @@
 """Runs a node that has no log until it may found or join a cluster. `cluster.node.admission` decides that.
 
 Meanwhile the node writes nothing, and its peer port answers only invitations and other empty nodes. An ordinary start
-passes through here unnoticed. A node that has to wait longer logs why, opens its other ports, and reports `ready`.
+passes through here unnoticed. A node that has to wait longer logs why, opens its other ports, and reports `ready`. A
+data directory that belongs to no member is only looked at, and not created, locked or changed.
 """
 
+import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 
 import trio
 
 from kingbus.base import log
 from kingbus.base.errors import ConfigError, KingbusError
+from kingbus.base.files import folder_exists
+from kingbus.base.membership.cluster import Cluster
 from kingbus.base.net.sockets import open_listening_socket
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.node.admission import Admission, Wait, WaitKind
@@ -21,21 +26,40 @@ from kingbus.cluster.node.discovery import fetch_cluster_info
 from kingbus.cluster.node.inquiry import Inquiry
 from kingbus.cluster.node.invitation import InvitationListener
 from kingbus.cluster.storage.directory import NodeIdentity
+from kingbus.cluster.storage.layout import (
+    IDENTITY_FILE,
+    MEMBERS_AT_JOIN_FILE,
+    NODE_REMOVED_MARKER_FILE,
+    RAFT_LOG_DIRECTORY,
+    RESTORE_IN_PROGRESS_MARKER_FILE,
+)
 from kingbus.daemon.config.loading import load
 from kingbus.daemon.identity import draw_log_id
-from kingbus.daemon.startup.blank_directory import is_blank, wait_until_filled
 from kingbus.daemon.startup.listed_join import ask_to_be_added
 from kingbus.daemon.startup.options import NodeOptions
 from kingbus.daemon.startup.replacement import invitation_listen_seconds
-from kingbus.daemon.startup.waiting_api import WaitingNode
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 
 _log = log.get_logger("daemon")
 
 UNNOTICED_SECONDS = 2.5
 """How long a start may wait, beyond listening for invitations, before the node says that it waits."""
+
 REMINDER_SECONDS = 60.0
+
 FILE_POLL_SECONDS = 2.0
+
+POLL_SECONDS = 0.25
+
+QUIET_SECONDS = 3.0
+
+_SIGNS_OF_A_MEMBER = (
+    IDENTITY_FILE,
+    MEMBERS_AT_JOIN_FILE,
+    NODE_REMOVED_MARKER_FILE,
+    RAFT_LOG_DIRECTORY,
+    RESTORE_IN_PROGRESS_MARKER_FILE,
+)
 
 
 class DirectoryFilledError(KingbusError):
@@ -48,6 +72,16 @@ class FoundersChangedError(KingbusError):
     def __init__(self, options: NodeOptions) -> None:
         super().__init__("initial-cluster has changed while this node waited for the other founders")
         self.options = options
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WaitingNode:
+    """What a waiting node knows of itself. `member_id` is 0 if unknown, and only a founder has `founders`."""
+
+    name: str
+    member_id: int
+    founders: Cluster | None
+    current_wait: Callable[[], Wait]
 
 
 class WaitingRoom:
@@ -171,3 +205,36 @@ class _Notice:
             self._logged_at = trio.current_time()
             _log.warning(wait.text, hint=wait.action)
         return before is None
+
+
+def is_blank(path: Path) -> bool:
+    """Return whether the node could begin a log at `path`, and nobody has. Blocks.
+
+    A place that cannot be written is not blank, so that opening it reports the error at once.
+    """
+    nearest = next(each for each in (path, *path.absolute().parents) if os.access(each, os.F_OK))
+    is_usable = folder_exists(nearest) and os.access(nearest, os.W_OK | os.X_OK)
+    return is_usable and not any(os.access(path / name, os.F_OK) for name in _SIGNS_OF_A_MEMBER)
+
+
+async def wait_until_filled(path: Path, runner: BlockingCallRunner) -> None:
+    """Return when the directory is no longer blank, as after its volume was mounted."""
+    while await runner(is_blank, path):  # noqa: ASYNC110  # a mount causes no event
+        await trio.sleep(POLL_SECONDS)
+
+
+async def wait_until_quiet(path: Path, runner: BlockingCallRunner) -> None:
+    """Return when no restore is under way and no file has changed for a while. Half a copy must not be opened."""
+    before = None
+    while (now := await runner(_list_files, path)) != before or path / RESTORE_IN_PROGRESS_MARKER_FILE in now:
+        before = now
+        await trio.sleep(QUIET_SECONDS)
+
+
+def _list_files(path: Path) -> dict[Path, int]:
+    found = {}
+    for folder, _, names in os.walk(path):
+        for file in (Path(folder, name) for name in names):
+            with suppress(OSError):
+                found[file] = file.stat().st_ctime_ns
+    return found

@@ -21,8 +21,8 @@ from kingbus.daemon.full_disk import DiskSpaceMonitor
 from kingbus.daemon.identity import LogId
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.start import OpenedNode
-from kingbus.daemon.tls.peer_policy import PeerTlsPolicy
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector, certificate_identity, configured_peer_certificate_files
+from kingbus.daemon.tls.peer_trust import PeerTlsPolicy
 from kingbus.relay.log.snapshots import RelaySnapshots
 from kingbus.relay.state.command import COMMAND_FORMAT_VERSION_MAX, COMMAND_FORMAT_VERSION_MIN
 from kingbus.transport.hello import OldestPeer

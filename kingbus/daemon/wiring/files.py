@@ -7,12 +7,10 @@ from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.base.problems import Problem
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.daemon.channel_view import AllChannelsView
-from kingbus.daemon.configured.file_offers import FileOffers
+from kingbus.daemon.configured.file_offers import FileOffers, Topic
 from kingbus.daemon.configured.node_files import FileWatcher, NodeFiles
-from kingbus.daemon.configured.password_topic import SourcePasswordTopic, password_subject
 from kingbus.daemon.configured.reload import PasswordReloader
-from kingbus.daemon.configured.source_topic import SourceTopic
-from kingbus.daemon.configured.topic import Topic
+from kingbus.daemon.configured.source_topic import SourcePasswordTopic, SourceTopic, password_subject
 from kingbus.daemon.configured.user_topic import UserTopic
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.wiring.consensus import ConsensusComponents

@@ -17,17 +17,16 @@ from kingbus.daemon.attributes import MemberAttributePublisher
 from kingbus.daemon.channel import Channel, ChannelArchiveHooks, SharedChannelDependencies
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.channels import ChannelManager
-from kingbus.daemon.configured.first_admin import FirstAdmin
-from kingbus.daemon.configured.initial import ConfiguredChannelCreator
-from kingbus.daemon.configured.password_memory import PasswordDigestStore
-from kingbus.daemon.configured.reconcile import ReconcileStep
+from kingbus.daemon.configured.given_password import PasswordDigestStore
+from kingbus.daemon.configured.initial import ConfiguredChannelCreator, FirstAdmin
 from kingbus.daemon.deferred import LateBoundReference
 from kingbus.daemon.duties import LeaderFitnessChecker
 from kingbus.daemon.identity import ServerIdentityGenerator
 from kingbus.daemon.reopening import NodeReopenController
+from kingbus.daemon.side_tasks import ReconcileStep
 from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.start import OpenedNode
-from kingbus.daemon.tls.peer_policy import PeerTlsPolicy
+from kingbus.daemon.tls.peer_trust import PeerTlsPolicy
 from kingbus.daemon.wiring.consensus import ConsensusComponents
 from kingbus.daemon.wiring.control_plane import ControlPlane
 from kingbus.daemon.wiring.retention import RetentionComponents

@@ -10,10 +10,9 @@ from kingbus.base.threads import BlockingCallRunner
 from kingbus.daemon.capacity import StorageCapacity
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.disk import NodeDiskUsageTracker
-from kingbus.daemon.log_repairer import LogSegmentRepairer
+from kingbus.daemon.log_repairer import LogSegmentRepairer, PeerRaftEntryExchange
 from kingbus.daemon.measures import MachineResourceSampler
 from kingbus.daemon.packer import PackingTask
-from kingbus.daemon.peer_entries import PeerRaftEntryExchange
 from kingbus.daemon.replay import CatchUpThrottle
 from kingbus.daemon.replica_memory import KnownReplicasFile
 from kingbus.daemon.startup.start import OpenedNode

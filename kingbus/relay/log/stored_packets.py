@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from kingbus.cluster.storage.errors import CorruptRecordError, StorageError
-from kingbus.cluster.storage.stored_entry import EntryFileLocation
+from kingbus.cluster.storage.stored_entries import EntryFileLocation
 from kingbus.relay.log.served_rows import IndexedBatchMetadata, PurgedWhileReadingError
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import yaml
 
 from kingbus.base.errors import KingbusError
-from kingbus.daemon.config.yaml_file import parse_yaml
+from kingbus.daemon.config.loading import parse_yaml
 from kingbus.setup.folder.site import SetupError
 
 

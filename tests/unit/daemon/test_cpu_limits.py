@@ -4,8 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.daemon.cpu import find_harmful_limit
-from kingbus.daemon.cpu_limits import CpuLimit, read_cpu_limits
+from kingbus.daemon.cpu import CpuLimit, find_harmful_limit, read_cpu_limits
 
 UNIFIED = "30 25 0:26 / /cg rw shared:4 - cgroup2 cgroup2 rw"
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from kingbus.base import metrics
-from kingbus.daemon.loop_latency import EventLoopLatencyRecorder
+from kingbus.daemon.process import EventLoopLatencyRecorder
 
 
 def test_long_event_loop_iterations_are_counted_and_the_longest_is_recorded() -> None:

@@ -5,8 +5,7 @@ import trio
 
 from kingbus.base.pb.command_pb2 import Command
 from kingbus.cluster.storage.errors import FatalStorageError
-from kingbus.daemon.configured.reconcile import run_reconcile_loop
-from kingbus.daemon.side_tasks import TASK_FAILURE_CLEAR_SECONDS, BackgroundTaskSupervisor
+from kingbus.daemon.side_tasks import TASK_FAILURE_CLEAR_SECONDS, BackgroundTaskSupervisor, run_reconcile_loop
 from kingbus.relay.state.command import encode_command
 
 

@@ -13,14 +13,14 @@ from kingbus.cluster.storage.at_rest import LogEncryptionKeyring
 from kingbus.cluster.storage.copy.errors import StaleCopyManifestError, UnusableDonorError, translate_os_errors
 from kingbus.cluster.storage.copy.offer import CopyManifest
 from kingbus.cluster.storage.copy.plan import plan_segment_copy
-from kingbus.cluster.storage.copy.staged import StagingDirectoryPaths, read_copy_manifest_file
+from kingbus.cluster.storage.copy.staging import StagingDirectoryPaths, read_copy_manifest_file
 from kingbus.cluster.storage.crash_scan import (
     ScannedLogDirectory,
     check_for_torn_write,
     find_log_segment_chain,
     rewrite_unsynced_tail,
 )
-from kingbus.cluster.storage.directory import DataDirectory
+from kingbus.cluster.storage.directory import AtomicFileChanges, DataDirectory
 from kingbus.cluster.storage.files import FileSystem, LocalFileSystem, open_descriptor, write_and_sync_new_file
 from kingbus.cluster.storage.layout import LOG_START_SNAPSHOT_FILE
 from kingbus.cluster.storage.record import RECORD_HEADER_BYTES, RECORD_HEADER_STRUCT
@@ -33,7 +33,6 @@ from kingbus.cluster.storage.segment import (
 )
 from kingbus.cluster.storage.snapshot_files import decode_log_start_snapshot
 from kingbus.cluster.storage.stored_entries import RaftLogReader
-from kingbus.cluster.storage.switch import AtomicFileChanges
 from kingbus.raft.types import HardState
 
 

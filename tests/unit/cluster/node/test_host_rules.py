@@ -14,11 +14,11 @@ from trio.testing import wait_all_tasks_blocked
 from kingbus.base.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.base.membership.member import Member
 from kingbus.base.pb.command_pb2 import SourceConfig
+from kingbus.cluster.node.append_task import combine_queued_writes
 from kingbus.cluster.node.changes import to_conf_change
 from kingbus.cluster.node.core import build_raft_config, initial_hard_state
 from kingbus.cluster.node.errors import LeaderRemovalError, NotLeaderError, ProposalLeadershipLostError, RestartError
 from kingbus.cluster.node.status import NodeSettings
-from kingbus.cluster.node.writes import combine_queued_writes
 from kingbus.cluster.storage.files import LocalFileSystem
 from kingbus.cluster.storage.log import RaftLogStore, RaftLogWriteRequest
 from kingbus.raft.errors import ProposalDroppedError, SnapshotTemporarilyUnavailableError

@@ -1,4 +1,4 @@
-from kingbus.cluster.node.progress_watch import STUCK_SECONDS, ProgressWatch
+from kingbus.cluster.node.peers import STUCK_SECONDS, ProgressWatch
 
 STANDS, CATCHES_UP, WAS_IDLE = 1, 2, 3
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from kingbus.cluster.node.sender_gate import HELD_MESSAGES_MAX, SenderGate
+from kingbus.cluster.node.inbox import HELD_MESSAGES_MAX, SenderGate
 from kingbus.raft.types import Message, MessageType
 
 SENDER = 2

@@ -1,6 +1,6 @@
 """What a leader learns of the snapshots that it sent."""
 
-from kingbus.cluster.node.sent_snapshots import SNAPSHOT_SECONDS_MAX, UnacknowledgedSnapshots
+from kingbus.cluster.node.peers import SNAPSHOT_SECONDS_MAX, UnacknowledgedSnapshots
 
 
 def test_snapshot_succeeds_when_the_receiver_acknowledges_its_index():

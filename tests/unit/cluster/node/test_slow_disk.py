@@ -5,9 +5,9 @@ import pytest
 from kingbus.cluster.node.fitness import (
     HUNG_DISK_WRITE_THRESHOLD_SECONDS,
     VoterHealth,
+    VoterWriteDelayTracker,
     find_voters_healthier_than_leader,
 )
-from kingbus.cluster.node.slow_disk import VoterWriteDelayTracker
 
 ELECTION = 10
 

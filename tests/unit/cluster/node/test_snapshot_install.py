@@ -10,8 +10,8 @@ from kingbus.base.membership.cluster import ChangeKind, Cluster, MemberChange
 from kingbus.base.membership.member import Member
 from kingbus.cluster.node.changes import to_conf_change
 from kingbus.cluster.node.core import to_raft_conf_state
+from kingbus.cluster.node.peers import SNAPSHOT_SECONDS_MAX
 from kingbus.cluster.node.raft_driver import RaftDriver
-from kingbus.cluster.node.sent_snapshots import SNAPSHOT_SECONDS_MAX
 from kingbus.cluster.node.status import NodeSettings
 from kingbus.cluster.storage.snapshot_files import (
     UnreadableSnapshotError,

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from kingbus.cluster.node import sent_snapshots
+from kingbus.cluster.node import peers
 from kingbus.cluster.node.errors import MembershipChangeInProgressError
 from kingbus.cluster.storage.errors import DiskFullError
 from kingbus.raft.types import MessageType
@@ -195,7 +195,7 @@ async def test_member_offline_during_a_purge_catches_up_from_a_snapshot(open_sto
 
 async def test_member_catches_up_from_a_snapshot_even_if_its_snapshot_ack_is_lost(open_stores, monkeypatch):
     """Its connections to the leader are reopened just then; those of the leader stay."""
-    monkeypatch.setattr(sent_snapshots, "SNAPSHOT_SECONDS_MAX", float("inf"))
+    monkeypatch.setattr(peers, "SNAPSHOT_SECONDS_MAX", float("inf"))
     async with loopback_cluster("a", "b", "c", open_stores=open_stores) as cluster:
         await left_behind(cluster)
         back = await cluster.restart("c")

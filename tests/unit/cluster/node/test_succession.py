@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.cluster.node.succession import EarlyElectionSchedule
+from kingbus.cluster.node.elections import EarlyElectionSchedule
 from kingbus.raft.types import Message, MessageType
 from kingbus.transport.peer import PeerFacts
 from tests.support.node.single_driver import ELECTION_SECONDS, Bench

@@ -5,7 +5,7 @@ from collections import deque
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.cluster.node.writes import combine_queued_writes
+from kingbus.cluster.node.append_task import combine_queued_writes
 from kingbus.raft.types import Entry, HardState, Message, MessageType, Snapshot
 
 

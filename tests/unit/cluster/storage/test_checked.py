@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.cluster.storage.checked import VerifiedEntryRanges
+from kingbus.cluster.storage.cache import VerifiedEntryRanges
 
 changes = st.lists(
     st.one_of(

@@ -12,8 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.cluster.storage.database import DAMAGE_MARKER_FILE, Database
-from kingbus.cluster.storage.database_errors import translate_open_error, translate_operation_error
+from kingbus.cluster.storage.database import (
+    DAMAGE_MARKER_FILE,
+    Database,
+    translate_open_error,
+    translate_operation_error,
+)
 from kingbus.cluster.storage.errors import (
     DamagedDatabaseError,
     DirectoryInUseError,

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.cluster.storage.mounts import device_overwrites_in_place, overwrites_in_place
+from kingbus.cluster.storage.files import device_overwrites_in_place, overwrites_in_place
 
 TABLE = rb"""22 1 259:1 / / rw,relatime shared:1 - ext4 /dev/root rw,discard,errors=remount-ro
 23 22 259:10 / /mnt/a\040-\040b rw shared:2 master:1 - xfs /dev/nvme1n1 rw,inode64,noquota

@@ -9,9 +9,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kingbus.base.crc import crc32
-from kingbus.cluster.storage.at_rest import LogEncryptionKeyring
+from kingbus.cluster.storage.at_rest import LogEncryptionKeyring, decrypt_span_summary
 from kingbus.cluster.storage.errors import CorruptRecordError, MissingEncryptionKeyError, StorageError
-from kingbus.cluster.storage.note_seal import decrypt_span_summary
 from kingbus.cluster.storage.packing import SegmentPacker
 from kingbus.cluster.storage.repair import UnrepairableRecordError, repair_stopped_node_log
 from kingbus.cluster.storage.segment import PACKING_TEMP_FILE

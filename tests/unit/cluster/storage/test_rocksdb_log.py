@@ -8,9 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.cluster.storage.database import Database
+from kingbus.cluster.storage.database import Database, reject_logs_that_hang_rocksdb
 from kingbus.cluster.storage.errors import CorruptRecordError
-from kingbus.cluster.storage.rocksdb_log import reject_logs_that_hang_rocksdb
 
 _HEADER = struct.Struct("<IHB")
 BLOCK = 32 << 10

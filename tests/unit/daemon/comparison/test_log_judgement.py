@@ -6,9 +6,8 @@ from typing import Any
 import pytest
 
 from kingbus.base.pb.peer_pb2 import ChannelGtids, LogDifference, LogSummary
-from kingbus.daemon.comparison.advice import Side, describe_difference
-from kingbus.daemon.comparison.judgement import find_difference, may_serve, revise
-from kingbus.daemon.comparison.summary import hash_entry
+from kingbus.daemon.comparison.comparer import hash_entry
+from kingbus.daemon.comparison.judgement import Side, describe_difference, find_difference, may_serve, revise
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.raft.types import Entry, EntryType
 

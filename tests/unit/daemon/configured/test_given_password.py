@@ -11,8 +11,7 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.security.secrets import Secret
 from kingbus.cluster.storage.directory import DataDirectory
 from kingbus.cluster.storage.layout import PASSWORD_DIGESTS_FILE
-from kingbus.daemon.configured.given_password import ConfiguredPasswordWatcher
-from kingbus.daemon.configured.password_memory import PasswordDigestStore
+from kingbus.daemon.configured.given_password import ConfiguredPasswordWatcher, PasswordDigestStore
 
 
 class Log:

@@ -2,7 +2,8 @@
 
 import pytest
 
-from kingbus.daemon.copy.choice import DonorStatus, is_file_copy_cheaper_than_replay, rank_donors
+from kingbus.daemon.copy.calls import DonorStatus
+from kingbus.daemon.copy.recipient import is_file_copy_cheaper_than_replay, rank_donors
 
 
 @pytest.mark.parametrize(

@@ -9,8 +9,8 @@ from trio.testing import MockClock
 from kingbus.cluster.storage.copy.errors import StaleCopyManifestError, UnusableDonorError
 from kingbus.cluster.storage.copy.staging import FileRangeToFetch
 from kingbus.daemon.copy import calls
-from kingbus.daemon.copy.download import FILE_READ_RPC_SECONDS_MAX
-from kingbus.daemon.copy.read_ahead import (
+from kingbus.daemon.copy.download import (
+    FILE_READ_RPC_SECONDS_MAX,
     IDLE_DONOR_READS_IN_FLIGHT_MIN,
     READS_IN_FLIGHT_MAX,
     UNWRITTEN_CHUNKS_MAX,

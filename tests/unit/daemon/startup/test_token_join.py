@@ -6,7 +6,7 @@ from kingbus.admin.api.token_text import TokenText, new_secret
 from kingbus.admin.members.join_tokens import JOIN_RPC_METHOD
 from kingbus.base.security.authority import ClusterCertificateAuthority
 from kingbus.base.security.secrets import ClusterKeyring
-from kingbus.daemon.startup.token_join import JoinDiscoveryReply, JoinRequestFailedError, send_join_request
+from kingbus.daemon.startup.join import JoinDiscoveryReply, JoinRequestFailedError, send_join_request
 from tests.support.daemon.peer_tls import KEY, OTHER_KEY, members
 
 
