@@ -6,10 +6,10 @@ from functools import partial
 
 from kingbus.failover.adoption.runner import InstanceAddRun
 from kingbus.failover.readiness.candidate_settings import Disputed, copy_settings
-from kingbus.failover.rejoin import rights
 from kingbus.failover.rejoin.runner import FormerSourceRejoiner, RejoinOptions, fence_and_detach_server
 from kingbus.failover.review.runner import compare_with_former_source
 from kingbus.failover.seed.runner import SeedOptions, ServerSeeder
+from kingbus.failover.shared import rights
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.relay import get_source_address
 
@@ -36,7 +36,7 @@ class SeededReplica:
             command=command,
             may_erase_tables=may_erase,
             may_promote=may_promote,
-            replication_privileges=rights.REQUIRED_PRIVILEGES,
+            replication_privileges=rights.REQUIRED_REJOIN_PRIVILEGES,
         )
         self._member, self._options, self._report = member, options, report
         # Before the slow copy, because this fails if no replica could attach to the relay.

@@ -13,7 +13,7 @@ from kingbus.failover.promotion.observations import (
     PromotionStepKind,
     semi_sync_settings_for_candidate,
 )
-from kingbus.failover.shared import read_only, statements
+from kingbus.failover.shared import observations, statements
 from kingbus.failover.shared.observations import OldSourceReachability, SettingsBeforeFence
 from kingbus.relay.state.choice import REASON_FAILOVER, build_record_for_new_source
 from kingbus.relay.state.instances import record_roles_after_source_change
@@ -54,7 +54,7 @@ def take_step(world: World, agent: int) -> Outcome | None:
     world = sightings.report(world, run.candidate)
     is_back = former == relay.source_of(world) and world.reaches(agent, former)
     is_doubted = agent != OPERATOR or (
-        world.scenario.has_sightings and read_only.has_started_read_only(relay.facts(world, former))
+        world.scenario.has_sightings and observations.has_started_read_only(relay.facts(world, former))
     )
     if sights_old := is_back and is_doubted:
         world = sightings.report(world, former)
@@ -126,8 +126,8 @@ def restore(world: World, agent: int) -> World:
         server = ADDRESSES.index(before.address)
         is_left = relay.has_lost_commits(world) or world.servers[server].damage == "stranger"
         facts, state = relay.facts(world, server), relay.state_for(world, candidate)
-        is_left = is_left or read_only.would_write_without_semi_sync(state, before, facts)
-        if world.reaches(agent, server) and read_only.has_started_read_only(facts):
+        is_left = is_left or observations.would_write_without_semi_sync(state, before, facts)
+        if world.reaches(agent, server) and observations.has_started_read_only(facts):
             world = sightings.report(world, server)
             is_left = is_left or bool(sightings.suspect(world, server))
         if world.reaches(agent, server) and not is_left:
@@ -224,7 +224,7 @@ def _fence(world: World, agent: int, observed: PromotionObservations) -> Outcome
     assert old is not None and run.record is not None
     server = ADDRESSES.index(old.address)
     entry = relay.entries(world.record)[server]
-    if old.address == observed.relay.source and not read_only.is_read_only_by_operator(entry, old):
+    if old.address == observed.relay.source and not observations.is_read_only_by_operator(entry, old):
         world = relay.edit(world, server, awaits_opening=True)
     if all(each.address != old.address for each in run.record.fenced):
         before = SettingsBeforeFence.from_server_facts(old)

@@ -9,8 +9,7 @@ from collections.abc import Iterator
 
 import pymysql
 
-from kingbus.failover.rejoin import rights
-from kingbus.failover.seed import rights as seeding
+from kingbus.failover.shared import rights
 from tests.support import installations, seeds, servers
 from tests.support.cluster import run_kingbus
 from tests.support.installations import MARIADB, MYSQL_9
@@ -56,10 +55,10 @@ class Pair(Estate):
         self.names_listener = True
         self.prefix = f"rpl_semi_sync_{self.word}"
         needs = (
-            rights.REQUIRED_PRIVILEGES
+            rights.REQUIRED_REJOIN_PRIVILEGES
             + rights.OPTIONAL_REJOIN_PRIVILEGES
-            + seeding.REQUIRED_SEED_PRIVILEGES
-            + seeding.OPTIONAL_SEED_PRIVILEGES
+            + rights.REQUIRED_SEED_PRIVILEGES
+            + rights.OPTIONAL_SEED_PRIVILEGES
         )
         create_user(self.source, REJOINER, needs, is_logged=True)
 

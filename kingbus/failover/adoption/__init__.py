@@ -9,7 +9,6 @@ touched, and a failure leaves it as it was.
 | `checks` | the reasons to refuse; pure |
 | `plan` | turns the facts into a list of changes; pure |
 | `settings` | the connection options of a channel, before and after the move |
-| `semi_sync_replicas` | pauses the receivers of a semi-sync replica, which disturb each other |
 | `probe` | proves that the server can reach the relay, verify it and log in |
 | `move` | points the channel at the relay, and can point it back |
 | `runner` | the order of the steps |

@@ -16,8 +16,7 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.security.secrets import Secret
 from kingbus.failover.adoption import settings
-from kingbus.failover.adoption.semi_sync_replicas import pause_semi_sync_io_threads
-from kingbus.failover.channel.change import STOP_REPLICA_SECONDS_MAX, remove_channels
+from kingbus.failover.channel.change import STOP_REPLICA_SECONDS_MAX, pause_semi_sync_io_threads, remove_channels
 from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.shared import relay_users, replica_tls
 from kingbus.failover.shared.channels import identify_connected_server

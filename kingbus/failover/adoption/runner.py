@@ -20,12 +20,11 @@ from kingbus.failover.adoption.checks import TemporaryObstacleError, require_saf
 from kingbus.failover.adoption.move import ReplicationChannelRepointer
 from kingbus.failover.adoption.plan import AttachPlan, AttachStep, InstanceAddOptions, plan_attachment
 from kingbus.failover.adoption.probe import RelayEndpoint, RelayLoginTest, remove_leftover_login_test_channel
-from kingbus.failover.adoption.semi_sync_replicas import pause_semi_sync_io_threads
 from kingbus.failover.adoption.survey import AttachInspection, AttachInspector
-from kingbus.failover.channel.change import read_channel, remove_channels
+from kingbus.failover.channel.change import pause_semi_sync_io_threads, read_channel, remove_channels
 from kingbus.failover.channel.locks import acquire_rejoin_lock
 from kingbus.failover.fitness import channel_connects_to
-from kingbus.failover.rejoin import rewind, rights
+from kingbus.failover.rejoin import rewind
 from kingbus.failover.rejoin.comparison import GtidHistoryComparer
 from kingbus.failover.rejoin.errors import ErrantTransactionsError, RewindCannotRestoreDataError
 from kingbus.failover.rejoin.runner import (
@@ -34,17 +33,16 @@ from kingbus.failover.rejoin.runner import (
     advise_on_replica_config_file,
     make_reseed_required_error,
 )
-from kingbus.failover.shared import contents, events, relay_users, roles, statements
-from kingbus.failover.shared.catching_up import wait_for_replica_to_apply_gtids
+from kingbus.failover.shared import contents, events, relay_users, rights, roles, statements
 from kingbus.failover.shared.channels import ChannelOrigin, identify_connected_server
+from kingbus.failover.shared.contents import wait_for_replica_to_apply_gtids
 from kingbus.failover.shared.login_survey import has_borrowed_login
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.observations import SettingsBeforeFence, is_temporary_kingbus_channel
 from kingbus.failover.shared.relay import PromotionRelayClient, report_omissions
-from kingbus.failover.shared.reserved_grant import grant_reserved_connection
-from kingbus.failover.shared.rights import check
+from kingbus.failover.shared.relay_accounts import grant_reserved_connection
 from kingbus.failover.shared.setup_site import UnguardedSiteNote
 from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.mysql.servers.errors import ER_LOCK_WAIT_TIMEOUT, ServerError, ServerRefusedError
@@ -220,7 +218,7 @@ class InstanceAddRun:
                 hint="attach the server manually with the statements from: "
                 "kingbus replica sql --user USER --replica-version 5.6",
             )
-        check(facts, rights.REQUIRED_PRIVILEGES)
+        rights.check(facts, rights.REQUIRED_REJOIN_PRIVILEGES)
         roles.check_new_replica_can_join(member, options.channel, options.account, server, facts)
         if not entry.identity and len(roles.fetch_recorded_servers(member, options.channel)) > DATABASE_INSTANCES_MAX:
             hint = "kingbus instance list"

@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from kingbus.failover.adoption.semi_sync_replicas import acknowledges
+from kingbus.failover.channel.change import acknowledges
 from kingbus.failover.rejoin.sets import split_mariadb_unreplicated_gtids
 from kingbus.failover.shared.channels import (
     ChannelOrigin,

@@ -1,5 +1,5 @@
 """Finds and copies the applications' accounts and grants that a replica lacks.
 
-`model` describes accounts, `grant_tables` reads them, and `comparison` finds the gaps. `survey` compares two running
-servers, and words the warning. `statements` builds the SQL that closes the gaps, and `copying` runs it.
+`comparison` describes accounts, and finds the gaps. `survey` reads and compares two running servers, and words the
+warning. `copying` builds and runs the SQL that closes the gaps.
 """

@@ -1,4 +1,5 @@
 """Changes a replica's channel: `locks` keeps others out, and `change` stops, changes and starts the channel.
 
-`monitor` finds the moment at which a MySQL replica stops without delay.
+`locks` also finds and ends the session that holds a lock. `change` also finds the moment at which a MySQL replica stops
+without delay, and pauses the receivers of a semi-sync replica, which disturb each other.
 """

@@ -1,15 +1,19 @@
-"""The named locks (GET_LOCK) with which commands and guards take turns at a server.
+"""The named locks (GET_LOCK) with which commands and guards take turns at a server, and their holders.
 
 Whoever changes a channel holds the rejoin lock. A brief change also holds the promotion lock. `instance add`, a rejoin
-and a seed do not, because they may take hours and a failover needs that lock. For the same reason, nobody waits for
-the rejoin lock while holding the promotion lock.
+and a seed do not, because they may take hours and a failover needs that lock. For the same reason, nobody waits for the
+rejoin lock while holding the promotion lock.
+
+A lock outlasts a process whose machine hangs, and a hanging statement keeps it even after its client has left.
 """
 
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
 from typing import Final
 
 from kingbus.base.errors import KingbusError
+from kingbus.mysql.servers.errors import ServerRefusedError
 from kingbus.mysql.servers.server import AdminServerConnection
 
 PROMOTION_LOCK_NAME: Final = "kingbus_promotion"
@@ -55,3 +59,28 @@ def holding_promotion_lock(server: AdminServerConnection, seconds: int) -> Itera
         if not had_lock:
             with suppress(KingbusError):
                 server.ask(f"DO RELEASE_LOCK('{PROMOTION_LOCK_NAME}')")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LockHolder:
+    session: int
+    is_idle: bool
+    seconds: int
+    """How long the session has been idle, or in its statement."""
+
+
+def find_lock_holder(server: AdminServerConnection, lock: str) -> LockHolder | None:
+    """Return the lock's holder, or None if there is none or this user may not see it."""
+    session = server.rows("SELECT IS_USED_LOCK(%s)", [lock])[0][0]
+    for row in server.ask("SHOW PROCESSLIST") if session else ():
+        if row["Id"] == session:
+            return LockHolder(session=int(session), is_idle=row["Command"] == "Sleep", seconds=int(row["Time"] or 0))
+    return None
+
+
+def disconnect(server: AdminServerConnection, holder: LockHolder) -> bool:
+    """End the holder's session, so that its next statement fails. Return False if the server refuses."""
+    with suppress(ServerRefusedError):
+        server.ask(f"KILL CONNECTION {holder.session}")
+        return True
+    return False

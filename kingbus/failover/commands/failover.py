@@ -281,7 +281,7 @@ def failover(
 
 def _look_after_promotion(member: ClusterConnection, channel: str, *, accepts_settings: bool) -> list[str]:
     """Wait until semi-sync protects the new source's commits, and say what is left undone."""
-    from kingbus.failover.review.harm import list_undone
+    from kingbus.failover.review.preview import list_undone
     from kingbus.failover.shared.relay import wait_for_commit_safety_record
 
     show_notes(wait_for_commit_safety_record(member, channel), channel)
@@ -307,8 +307,7 @@ def _look_before_switch(
     if source and source != request.candidate_address:
         is_lost = status.get("code") == SourceDecisionCode.UNREACHABLE
         if options is not None:
-            from kingbus.failover.review.harm import require_same_results
-            from kingbus.failover.review.preview import Preview
+            from kingbus.failover.review.preview import Preview, require_same_results
 
             preview = Preview(member, request.channel, options.account, request.candidate_address)
             warnings += preview.list_warnings(status, source)

@@ -86,7 +86,7 @@ def guard(
 
     from kingbus.base.security.login_files import read_login_file
     from kingbus.failover.commands.guard_trust import GuardTrust
-    from kingbus.failover.guard.machine_note import MachineNote
+    from kingbus.failover.guard.home import MachineNote
     from kingbus.failover.guard.runner import Guard, GuardOptions
     from kingbus.failover.guard.start_watch import StartWatch, find_root
     from kingbus.failover.promotion.runner import PromotionOptions

@@ -1,17 +1,20 @@
-"""Tells the leader what this guard has failed to do, and when it is done, so that the status shows it.
+"""Tells the leader what this guard has failed to do, and when it is done, so that the status shows it. Also tells it
+the reasons for the choice of a new primary, which the leader records in its event journal.
 
-The requests are sent from a thread of their own, and only if they would change the leader's records.
+The requests are sent from background threads, so that no promotion is delayed. Those about failures are sent only if
+they would change the leader's records.
 """
 
 import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from http import HTTPStatus
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.base.api_types import GuardHook, GuardOutcome, GuardViewData
+from kingbus.base.api_types import ExplainChoice, GuardHook, GuardOutcome, GuardViewData
 from kingbus.base.errors import KingbusError
 from kingbus.base.texts import escape_and_truncate
 from kingbus.failover.shared.member import ClusterConnection
@@ -25,6 +28,11 @@ _REQUEST_SECONDS_MAX: Final = 3.0
 _TEXT_CHARS_MAX: Final = 1500
 _HOOK_KEY: Final = "", Task.HOOK
 _OWN_HOOK_KEY: Final = "", ""
+REASONS_RESEND_SECONDS: Final = 1.0
+CHOICE_REPORT_TIMEOUT_SECONDS: Final = 30.0
+"""The timeout of the admin API request that reports why a replica was chosen in a failover. It is long because a
+timeout could make the API client, which the running promotion also uses, switch to another node.
+"""
 
 
 def is_on_record(view: GuardViewData, address: str, task: Task) -> bool:
@@ -128,3 +136,30 @@ class FailureReporter:
 
     def _put(self, outcome: GuardOutcome) -> None:
         self._member.api.put_binlog_syncer_guard_failures(outcome, channel=self._channel, seconds=_REQUEST_SECONDS_MAX)
+
+
+@contextmanager
+def keep_reporting_candidate_choice(member: ClusterConnection, channel: str, body: ExplainChoice) -> Iterator[None]:
+    """During an automatic failover, tell the cluster's leader why this replica was chosen for promotion. A background
+    thread sends the reasons every second while the block runs, and once afterwards.
+
+    The repetition informs a new leader, in case the previous leader died before it recorded the reasons in the
+    cluster's journal of events.
+    """
+    ended = threading.Event()
+
+    def send() -> None:
+        with suppress(AdminApiError):
+            member.api.post_binlog_syncer_guard_reasons(body, channel=channel, seconds=CHOICE_REPORT_TIMEOUT_SECONDS)
+
+    def repeat() -> None:
+        send()
+        while not ended.wait(REASONS_RESEND_SECONDS):
+            send()
+        send()
+
+    threading.Thread(target=repeat, daemon=True).start()
+    try:
+        yield
+    finally:
+        ended.set()

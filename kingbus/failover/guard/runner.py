@@ -24,19 +24,16 @@ from kingbus.base.texts import (
     quote_shell_word,
     remove_backticks,
 )
-from kingbus.failover.guard import readiness, rule, takeover, volume
-from kingbus.failover.guard.comparer import TURN_SECONDS, Comparer, ServerState
-from kingbus.failover.guard.explanation import keep_reporting_candidate_choice
-from kingbus.failover.guard.failures import FailureReporter, is_on_record
-from kingbus.failover.guard.home import HomeBoundConnection
-from kingbus.failover.guard.machine_note import MachineNote
-from kingbus.failover.guard.other_promoter import OtherPromoter, may_interrupt_promoter
+from kingbus.failover.guard import rule, takeover
+from kingbus.failover.guard.comparer import TURN_SECONDS, Comparer, Reviewer, ServerState
+from kingbus.failover.guard.failures import FailureReporter, is_on_record, keep_reporting_candidate_choice
+from kingbus.failover.guard.home import HomeBoundConnection, MachineNote
 from kingbus.failover.guard.reasons import explain_candidate_choice
-from kingbus.failover.guard.reviewer import Reviewer
 from kingbus.failover.guard.rule import Action, GuardAction
 from kingbus.failover.guard.setbacks import RETRY_SECONDS, Setbacks, find_trouble
-from kingbus.failover.guard.start_watch import StartWatch
+from kingbus.failover.guard.start_watch import VOLUME_CHECK_SECONDS, StartWatch, explain_lack_of_space
 from kingbus.failover.guard.steps import GuardStepExecutor, is_server_recorded
+from kingbus.failover.guard.takeover import OtherPromoter, may_interrupt_promoter
 from kingbus.failover.guard.testimony_file import SemiSyncEvidenceFile
 from kingbus.failover.guard.watcher import POLL_INTERVAL_SECONDS, ServerWatcher
 from kingbus.failover.guard.witness import CommitSafety
@@ -200,14 +197,14 @@ class Guard:
 
     def _keep_measuring_volumes(self) -> None:
         """Report the full volumes of the servers on this machine. A volume that hangs holds up only this thread."""
-        while not self._ended.wait(volume.CHECK_SECONDS):
+        while not self._ended.wait(VOLUME_CHECK_SECONDS):
             if (view := self._view) is None:
                 continue
             for address, entry in self._known_servers_by_address(view).items():
                 if (watcher := self._watchers.get(address)) is None or not watcher.data_directory:
                     continue
                 was_full = is_on_record(view, address, Task.KEEP_SPACE)
-                if lack := volume.explain_lack_of_space(address, watcher.data_directory, was_full=was_full):
+                if lack := explain_lack_of_space(address, watcher.data_directory, was_full=was_full):
                     self._failures.note_failure(view, entry, Task.KEEP_SPACE, KingbusError(lack), after_seconds=0)
                 elif lack is not None:
                     self._failures.note_done(view, address, [Task.KEEP_SPACE])
@@ -668,10 +665,10 @@ class Guard:
     def _find_failover_target_or_obstacle(self, view: GuardViewData) -> tuple[str, FailoverObstacle | None]:
         """Return the replica that a failover would promote now and None, or "" and the obstacle."""
         source = self._watchers.get(view["source"])
-        return readiness.assess_failover_readiness(
+        return rule.assess_failover_readiness(
             view,
             self._assess_promotion_candidates(view),
-            source.login if source else readiness.Login(),
+            source.login if source else rule.Login(),
             cool_down=self._options.cool_down_seconds,
         )
 

@@ -14,7 +14,7 @@ from kingbus.base.api_types import EditInstance, GuardViewData, PromotionData
 from kingbus.base.background import run_in_daemon_thread
 from kingbus.base.errors import KingbusError
 from kingbus.base.texts import escape_and_truncate
-from kingbus.failover.channel import monitor
+from kingbus.failover.channel import change
 from kingbus.failover.channel.change import change_channel
 from kingbus.failover.channel.locks import PROMOTION_LOCK_NAME, REJOIN_LOCK_NAME, ServerBusyError, exclusive
 from kingbus.failover.guard.failures import FailureReporter
@@ -33,11 +33,10 @@ from kingbus.failover.rejoin.runner import FormerSourceRejoiner, RejoinOptions, 
 from kingbus.failover.semi_sync import on as semi_sync
 from kingbus.failover.shared import events, package_upgrade, statements
 from kingbus.failover.shared.member import ClusterConnection
-from kingbus.failover.shared.node_load import count_other_replicas
 from kingbus.failover.shared.observations import EventSchedulerState, PromotionError
 from kingbus.failover.shared.old_source import OldSourceController
 from kingbus.failover.shared.record import parse_event_schedule, serialize_event_schedule
-from kingbus.failover.shared.relay import is_relay_source
+from kingbus.failover.shared.relay import count_other_replicas, is_relay_source
 from kingbus.mysql.servers import attachment
 from kingbus.mysql.servers.errors import ServerConnectionLostError, ServerRefusedError
 from kingbus.mysql.servers.facts import DatabaseServerFacts
@@ -256,7 +255,7 @@ class GuardStepExecutor:
     def _shorten_net_timeout(self, server: AdminServerConnection) -> None:
         facts = look(server)
         link = find_channel_needing_short_timeout(facts)
-        if link is None or monitor.is_monitor_busy(server):
+        if link is None or change.is_monitor_busy(server):
             raise ServerBusyError(f"the channel of {server.address} is changing")
         name, seconds = facts.dialect.net_timeout_variable, attachment.NET_TIMEOUT_SECONDS
         # Find a missing privilege before replication is stopped.

@@ -1,10 +1,19 @@
 """Polls each database server for the guard (`kingbus source guard`) in a separate thread, so that one slow server never
 delays a failover.
+
+A login that a database server has refused is repeated after a pause. A server refuses a missing account just like a
+wrong password. A missing account should be noticed soon after it is created, but many wrong passwords fill the error
+log and may lock an account.
+
+The polls also yield an estimate of how long a replica needs to apply the transactions in its relay log.
+`Seconds_Behind_Source` gives only the age of the transaction that the replica is applying now. After a burst of writes
+it shows a few seconds, although the remaining transactions may take minutes.
 """
 
 import math
 import threading
 import time
+from collections import deque
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeGuard
@@ -15,18 +24,18 @@ from kingbus.base.delay import awake
 from kingbus.base.errors import KingbusError
 from kingbus.failover.fitness import FitnessMemory
 from kingbus.failover.guard import rule
-from kingbus.failover.guard.backlog import CatchUpTimeEstimator, ReceiverStallDetector
 from kingbus.failover.guard.glance import DUMP_VARIABLES, Glancer
-from kingbus.failover.guard.readiness import Login, is_login_outdated
-from kingbus.failover.guard.refusals import PAUSE_SECONDS_MAX, LoginRefusals
+from kingbus.failover.guard.rule import Login, is_login_outdated
+from kingbus.failover.guard.start_watch import read_own_data_directory
 from kingbus.failover.guard.steps import GuardStepExecutor, is_server_recorded
 from kingbus.failover.guard.testimony_file import SemiSyncEvidenceFile
-from kingbus.failover.guard.volume import read_own_data_directory
 from kingbus.failover.guard.witness import SemiSyncEvidence
 from kingbus.failover.shared import exit_notice, sightings
 from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.observations import RelayState
 from kingbus.failover.shared.relay import PromotionRelayClient
+from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.mysql.servers.behaviour.reading import VariablesDigest
 from kingbus.mysql.servers.errors import ServerConnectionLostError, ServerRefusedError
 from kingbus.mysql.servers.facts import DatabaseServerFacts
@@ -49,6 +58,15 @@ _CACHE_SECONDS_BY_HISTORY_VERDICT: Final = {"ready": 900.0, "behind": 900.0, "un
 matters because each comparison opens a binlog dump on the replica.
 """
 _HANG_HINT: Final = "; if the server is up, check whether its disk is full"
+PAUSE_SECONDS_MAX: Final = 60.0
+WAITING_PAUSE_SECONDS: Final = 6.0
+"""Allows at most two refusals between two logins of a working guard, which reset the count."""
+WAITING_ATTEMPTS_MAX: Final = 100
+# Access denied, host without any account, and two answers of the plugin that a server picks for an unknown name.
+_NO_ACCOUNT_CODES: Final = frozenset({1045, 1130, 1524, 1698})
+APPLY_RATE_WINDOW_SECONDS: Final = 5.0
+"""The length of the window over which a lagging replica's rate of applying transactions is measured."""
+RECEIVER_STALL_SECONDS: Final = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -476,3 +494,81 @@ def with_start_seen(entry: DatabaseInstance, before: int, now: int) -> DatabaseI
     """Complete the record of a replica that restarted before any start of it was recorded."""
     is_missed = entry.role == ROLE_REPLICA and not entry.started and before != now
     return replace(entry, started=before) if is_missed else entry
+
+
+class LoginRefusals:
+    """Counts one server's refusals since the guard's last login there."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._has_logged_in = False
+
+    def note_login(self) -> None:
+        self.count, self._has_logged_in = 0, True
+
+    def may_lack_account(self, code: int) -> bool:
+        """Tell whether this error can mean that the account has not been created yet."""
+        return not self._has_logged_in and code in _NO_ACCOUNT_CODES
+
+    def note_refusal(self, code: int) -> float:
+        """Count a refusal, and return the seconds until the next attempt."""
+        self.count += 1
+        is_waiting = self.may_lack_account(code) and self.count <= WAITING_ATTEMPTS_MAX
+        longest = WAITING_PAUSE_SECONDS if is_waiting else PAUSE_SECONDS_MAX
+        return min(4.0 ** min(self.count, 3), longest)
+
+
+class CatchUpTimeEstimator:
+    """Estimates how long a replica needs to apply its relay log, from the rate at which it has applied transactions
+    between successive status polls.
+    """
+
+    def __init__(self) -> None:
+        self._applied: deque[tuple[float, int]] = deque()
+
+    def estimate_catch_up_seconds(self, facts: DatabaseServerFacts, now: float) -> int:
+        """Record the replica's status `facts` at the time `now`, and estimate how many seconds it needs to apply the
+        transactions in its relay log.
+
+        Return 0 if nothing is waiting to be applied, or if no apply rate has been measured yet.
+        """
+        received = facts.executed.copy()
+        for link in facts.links:
+            received.update(link.received or GtidSet())
+        applied, samples = _count_transactions(facts, facts.executed), self._applied
+        if not (waiting := _count_transactions(facts, received) - applied):
+            samples.clear()
+            return 0
+        samples.append((now, applied))
+        while len(samples) > 2 and now - samples[1][0] >= APPLY_RATE_WINDOW_SECONDS:
+            samples.popleft()
+        since, before = samples[0]
+        if now - since < APPLY_RATE_WINDOW_SECONDS or applied <= before:
+            return 0
+        return round(waiting * (now - since) / (applied - before))
+
+
+class ReceiverStallDetector:
+    """Notices a replica that cannot write its relay log, as on a full disk.
+
+    Such a replica shows two running threads, no error and no lag.
+    """
+
+    def __init__(self) -> None:
+        self._since: dict[tuple[str, tuple[str, int]], float] = {}
+
+    def mark(self, facts: DatabaseServerFacts, now: float) -> DatabaseServerFacts:
+        """Return `facts`, with a mark on each channel that has been writing one event for long."""
+        writing = [(link.name, link.read_until) for link in facts.links if link.is_queueing]
+        self._since = {place: self._since.get(place, now) for place in writing}
+        stuck = {name for (name, _), at in self._since.items() if now - at >= RECEIVER_STALL_SECONDS}
+        if not stuck:
+            return facts
+        links = (replace(e, cannot_write=True) if e.name in stuck else e for e in facts.links)
+        return replace(facts, links=tuple(links))
+
+
+def _count_transactions(facts: DatabaseServerFacts, gtids: GtidSet) -> int:
+    if facts.dialect.is_mariadb:
+        return sum(number for _, number in MariadbGtidPosition.from_gtid_set(gtids).last.values())
+    return gtids.count()

@@ -12,11 +12,17 @@ from kingbus.failover.channel.change import change_channel
 from kingbus.failover.channel.locks import exclusive
 from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.shared.login_survey import ask_others, find_server_id, list_readers
-from kingbus.failover.shared.logins import Holder, advise_drop, judge_departure
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.relay import PromotionRelayClient
-from kingbus.failover.shared.relay_users import REPLICA_USER_PREFIX, find_generated_users, parse_server_id
+from kingbus.failover.shared.relay_users import (
+    REPLICA_USER_PREFIX,
+    Holder,
+    advise_drop,
+    find_generated_users,
+    judge_departure,
+    parse_server_id,
+)
 from kingbus.mysql.servers.dialect import quoted
 from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.mysql.servers.read_facts import look

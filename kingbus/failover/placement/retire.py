@@ -17,10 +17,10 @@ from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.placement.generated_user import drop_generated_users
 from kingbus.failover.shared import roles, statements
 from kingbus.failover.shared.login_survey import find_server_id
-from kingbus.failover.shared.logins import Holder
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.relay import relay_state
+from kingbus.failover.shared.relay_users import Holder
 from kingbus.failover.shared.unlogged import drop_users
 from kingbus.mysql.servers import attachment
 from kingbus.mysql.servers.errors import ServerError

@@ -1,6 +1,11 @@
-"""Keeps the facts about the replica that is being promoted, with few statements at that server."""
+"""Keeps the facts about the replica that is being promoted, with few statements at that server.
+
+Also begins a new binlog file there, just before the relay switches to it. A dump by GTIDs makes a server read its
+current file from the start, while no server takes writes.
+"""
 
 import time
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
@@ -10,13 +15,17 @@ from kingbus.failover.promotion.observations import (
     list_relay_or_source_channels,
 )
 from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.servers.errors import ServerRefusedError
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.read_facts import look, read_executed_and_purged_gtids
+from kingbus.mysql.servers.reader import ServerQueries
 from kingbus.mysql.servers.server import AdminServerConnection
 
 _FACTS_VALID_SECONDS: Final = 0.5
 _CATCH_UP_SECONDS_MAX: Final = 0.1
 _CATCH_UP_POLL_SECONDS: Final = 0.005
+SMALL_FILE_BYTES_MAX: Final = 8 << 20
+"""A server reads a file of this size about as fast as it begins another."""
 
 
 def predict_facts(observed: PromotionObservations, done: PromotionStepKind) -> DatabaseServerFacts | None:
@@ -69,3 +78,15 @@ class CandidateReader:
                 break
             time.sleep(_CATCH_UP_POLL_SECONDS)
         return look(self._server)
+
+
+def rotate_large_binlog(candidate: ServerQueries, observed: PromotionObservations) -> None:
+    """Close the candidate's binlog file if it is large. A refusal only costs time."""
+    new = observed.new
+    if new.missing_gtids(new.executed, had=observed.relay.executed):
+        # The relay still needs this file or older ones, which a rotation may let expire.
+        return
+    with suppress(ServerRefusedError):
+        status = candidate.ask(new.dialect.binlog_status_statement)
+        if status and int(status[0]["Position"]) > SMALL_FILE_BYTES_MAX:
+            candidate.ask("FLUSH NO_WRITE_TO_BINLOG BINARY LOGS")

@@ -26,8 +26,7 @@ from kingbus.failover.promotion.observations import (
     semi_sync_settings_for_candidate,
 )
 from kingbus.failover.shared import rights
-from kingbus.failover.shared.observations import OldSourceReachability, PromotionError
-from kingbus.failover.shared.read_only import has_started_read_only
+from kingbus.failover.shared.observations import OldSourceReachability, PromotionError, has_started_read_only
 from kingbus.mysql.protocol.providers import Hosting
 from kingbus.mysql.servers.privileges import SEE_REPLICATION
 from kingbus.relay.source.choice.ranking import CAUGHT_UP_LAG_SECONDS_MAX

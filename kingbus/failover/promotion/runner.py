@@ -15,14 +15,13 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.net import resolver
 from kingbus.base.texts import format_instance_add_command
-from kingbus.failover.channel import monitor
+from kingbus.failover.channel import change
 from kingbus.failover.channel.locks import PROMOTION_LOCK_NAME
 from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.promotion import column_check, notes, scheduled_events, steps
-from kingbus.failover.promotion.candidate import CandidateReader, count_changed_rows, predict_facts
+from kingbus.failover.promotion.call_off import FailedPromotion
+from kingbus.failover.promotion.candidate import CandidateReader, count_changed_rows, predict_facts, rotate_large_binlog
 from kingbus.failover.promotion.checks import require_known_safety
-from kingbus.failover.promotion.failure import FailedPromotion
-from kingbus.failover.promotion.half_promoted import HalfPromotedSource
 from kingbus.failover.promotion.observations import (
     PromotionObservations,
     PromotionStepKind,
@@ -42,17 +41,17 @@ from kingbus.failover.promotion.progress import (
     StallClock,
     WritePause,
 )
-from kingbus.failover.promotion.rotation import rotate_large_binlog
 from kingbus.failover.promotion.settings import SettingsHandover
 from kingbus.failover.promotion.steps import PromotionStep
 from kingbus.failover.promotion.watchdog import (
+    HalfPromotedSource,
     OverdueError,
     WatchedConnection,
     seconds_for_name_servers,
     wait_unless_overdue,
 )
-from kingbus.failover.review.runner import SourceReview
-from kingbus.failover.review.settings import FormerSource
+from kingbus.failover.review.runner import FormerSource, SourceReview
+from kingbus.failover.semi_sync.on import install_semi_sync_plugin
 from kingbus.failover.shared import events, old_source, relay_users, rights, statements
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop, SourceSwitchTimeoutError
 from kingbus.failover.shared.member import ClusterConnection
@@ -65,13 +64,12 @@ from kingbus.failover.shared.observations import (
     PromotionRecord,
     RelayState,
     SettingsBeforeFence,
+    has_started_read_only,
 )
 from kingbus.failover.shared.old_source import OldSourceController
-from kingbus.failover.shared.plugin import install_semi_sync_plugin
-from kingbus.failover.shared.read_only import has_started_read_only
 from kingbus.failover.shared.record import PromotionRecordStore
 from kingbus.failover.shared.relay import PromotionRelayClient
-from kingbus.failover.shared.reserved_grant import grant_reserved_connection
+from kingbus.failover.shared.relay_accounts import grant_reserved_connection
 from kingbus.failover.shared.sightings import ServerObservationReporter, build_server_observation
 from kingbus.mysql.servers import attachment
 from kingbus.mysql.servers.errors import ServerConnectionLostError, ServerError, ServerRefusedError
@@ -742,7 +740,7 @@ class Promotion:
             self._report(f"ended the sessions that still wrote at the old source {old.address}")
             return ""
         is_urgent = observed.by_guard or observed.is_cut_off or observed.relay.is_changed or observed.is_late
-        if not (is_urgent or self._held_up_at) and monitor.is_monitor_busy(self._new):
+        if not (is_urgent or self._held_up_at) and change.is_monitor_busy(self._new):
             # Wait while applications still write, instead of in STOP REPLICA.
             return f"{self._to} is waiting for a node's answer, and cannot stop replicating yet"
         if not is_urgent and self._to in self._instances:
@@ -834,7 +832,7 @@ class Promotion:
         if isinstance(tls, bool) or tls.get("SSL_VERIFY_SERVER_CERT", "0") == "0":
             direct = Address(host=resolver.name_or_address(node.host), port=node.port)
             node = direct if statements.can_add_channel_to_node(new, direct) else node
-        monitor.wait_for_idle_monitor(self._new, self._excuse_busy_monitor)
+        change.wait_for_idle_monitor(self._new, self._excuse_busy_monitor)
         self._execute_on_candidate(
             statements.attach_to_relay_statements(
                 new, links, self._relay.sources, node, user=user, password=password, tls=tls
@@ -896,7 +894,7 @@ class Promotion:
 
     def _remove_candidate_channels(self, new: DatabaseServerFacts, links: Sequence[ReplicaStatus]) -> None:
         names = [link.name for link in links]
-        monitor.wait_for_idle_monitor(self._new, self._excuse_busy_monitor)
+        change.wait_for_idle_monitor(self._new, self._excuse_busy_monitor)
         self._execute_on_candidate(attachment.remove_channels_statements(new.dialect, names), f"detached {self._to}")
         if new.dialect.supports_connection_failover:
             for name in names:

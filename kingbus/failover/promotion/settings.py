@@ -8,8 +8,7 @@ from typing import Final
 from kingbus.base.errors import KingbusError, UnacceptedRiskError
 from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.promotion.observations import PromotionObservations
-from kingbus.failover.review.runner import fetch_review_record
-from kingbus.failover.review.settings import choose_handed_values
+from kingbus.failover.review.runner import choose_handed_values, fetch_review_record
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.observations import PromotionError
 from kingbus.failover.shared.old_source import LOGIN_TIMEOUT_SECONDS, kill_sessions_of_applications

@@ -14,11 +14,10 @@ from kingbus.admin.health.table import is_managed
 from kingbus.base.api_types import InstanceData
 from kingbus.base.errors import KingbusError
 from kingbus.failover.app_accounts.survey import find_warning
-from kingbus.failover.readiness import managed, server_rules, site_rules
+from kingbus.failover.readiness import server_rules, site_rules
 from kingbus.failover.readiness.candidate_settings import Disputed, find_settings_warning
 from kingbus.failover.readiness.inspection import inspect_server
-from kingbus.failover.readiness.next_start import split_off_unknown
-from kingbus.failover.readiness.remedies import ServerFixes, collect_server_fixes
+from kingbus.failover.readiness.remedies import ServerFixes, collect_server_fixes, split_off_unknown
 from kingbus.failover.readiness.shortfalls import (
     CheckedFeature,
     FeatureVerdict,
@@ -191,7 +190,7 @@ def assess_channel_readiness(
             ]
         else:
             if is_source:
-                unavailable.update(managed.find_unavailable_features(found, status, is_by_position=is_by_position))
+                unavailable.update(site_rules.find_unavailable_features(found, status, is_by_position=is_by_position))
                 shortfalls = server_rules.list_unmet_source_requirements(found, row, status, unavailable)
             elif is_candidate:
                 shortfalls = server_rules.list_unmet_candidate_requirements(
@@ -203,12 +202,14 @@ def assess_channel_readiness(
                 with api_lock:
                     unrecorded = _record_omissions(member, channel, account, found.server_state)
                 shortfalls = [*shortfalls, *unrecorded]
-            is_run_by_provider = managed.is_run_by_provider(found, is_managed_source=is_source and is_managed(status))
+            is_run_by_provider = site_rules.is_run_by_provider(
+                found, is_managed_source=is_source and is_managed(status)
+            )
             # A candidate of one's own can still be promoted by hand.
             if is_run_by_provider or not is_candidate:
-                shortfalls = managed.omit_unavailable(shortfalls, unavailable)
+                shortfalls = site_rules.omit_unavailable(shortfalls, unavailable)
             if is_run_by_provider:
-                shortfalls = list(managed.omit_forbidden_fixes(shortfalls))
+                shortfalls = list(site_rules.omit_forbidden_fixes(shortfalls))
             elif has_option_files(status):
                 shortfalls, unknown = split_off_unknown(found, shortfalls)
             version, remedies = found.server_state.version, collect_server_fixes(found, shortfalls)

@@ -21,7 +21,6 @@ from kingbus.failover.fitness import (
 )
 from kingbus.failover.readiness.inspection import ServerInspection, VariableOrigin
 from kingbus.failover.readiness.shortfalls import CheckedFeature, UnmetRequirement
-from kingbus.failover.rejoin import rights as rejoin_rights
 from kingbus.failover.shared import events, rights, statements
 from kingbus.failover.shared.setup_site import has_option_files
 from kingbus.mysql.servers import reserved_connection
@@ -191,7 +190,7 @@ def list_non_candidate_replica_advice(found: ServerInspection) -> list[UnmetRequ
     shortfalls = [
         *_find_semi_sync_blocked_applier(found.server_state),
         *_find_missing_feature_privileges(
-            found.server_state, CheckedFeature.FAILOVER, rejoin_rights.REQUIRED_PRIVILEGES
+            found.server_state, CheckedFeature.FAILOVER, rights.REQUIRED_REJOIN_PRIVILEGES
         ),
         *_advise_read_only_at_startup(found),
     ]
@@ -469,11 +468,9 @@ def _find_missing_failover_privileges(facts: DatabaseServerFacts) -> Iterator[Un
     """Report the privileges that the operator's MySQL user lacks on this server for a failover. The source and the
     replicas need the same privileges, because a failover swaps their roles.
     """
-    always = rights.REQUIRED_PROMOTION_PRIVILEGES + rejoin_rights.REQUIRED_PRIVILEGES
+    always = rights.REQUIRED_PROMOTION_PRIVILEGES + rights.REQUIRED_REJOIN_PRIVILEGES
     always += rights.INSTALL_PLUGIN_PRIVILEGES if facts.semi_sync is None else ()
-    return _find_missing_feature_privileges(
-        facts, CheckedFeature.FAILOVER, always, rejoin_rights.OPTIONAL_REJOIN_PRIVILEGES
-    )
+    return _find_missing_feature_privileges(facts, CheckedFeature.FAILOVER, always, rights.OPTIONAL_REJOIN_PRIVILEGES)
 
 
 def _find_missing_feature_privileges(

@@ -1,8 +1,7 @@
-"""Implements `kingbus source rejoin`, which makes a former source or a fresh copy a replica of the relay, and
-`kingbus source fence`, which makes a server read-only.
+"""Implements `kingbus source rejoin`, which makes a former source or a fresh copy a replica of the relay, and `kingbus
+source fence`, which makes a server read-only.
 
 `runner` orders the steps. `comparison` and `sets` find the transactions that only this server has, `own_log` saves them
 from its binlog, `confirmation` decides whether clients may have seen them committed, and `rewind` undoes them.
-`replication` attaches the server to the relay, `rights` lists the required privileges, and `errors` defines the
-exceptions.
+`replication` attaches the server to the relay, and `errors` defines the exceptions.
 """

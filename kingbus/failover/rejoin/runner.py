@@ -30,7 +30,7 @@ from kingbus.base.texts import (
 from kingbus.failover.channel.change import remove_channels
 from kingbus.failover.channel.locks import acquire_rejoin_lock
 from kingbus.failover.fitness import build_possible_row_loss_obstacle
-from kingbus.failover.rejoin import confirmation, own_log, rewind, rights
+from kingbus.failover.rejoin import confirmation, own_log, rewind
 from kingbus.failover.rejoin.comparison import GtidHistoryComparer
 from kingbus.failover.rejoin.errors import (
     ErrantTransactionsError,
@@ -42,13 +42,12 @@ from kingbus.failover.rejoin.errors import (
 from kingbus.failover.rejoin.own_log import UnreplicatedTransactions
 from kingbus.failover.rejoin.replication import RelayReplicationSetup
 from kingbus.failover.rejoin.sets import SharedAndUnreplicatedGtids
-from kingbus.failover.shared import events, package_upgrade, roles, sightings, statements
+from kingbus.failover.shared import events, package_upgrade, rights, roles, sightings, statements
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.old_source import OldSourceController
 from kingbus.failover.shared.relay import report_omissions
-from kingbus.failover.shared.reserved_grant import grant_reserved_connection
-from kingbus.failover.shared.rights import check
+from kingbus.failover.shared.relay_accounts import grant_reserved_connection
 from kingbus.failover.shared.setup_site import UnguardedSiteNote
 from kingbus.mysql.binlog.gtid import abbreviate_gtid_set
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
@@ -232,7 +231,7 @@ class FormerSourceRejoiner:
             status = api.get_binlog_syncer_status(channel=options.channel)
             roles.check_server_is_not_source(status, state)
             roles.check_not_in_replication_group(state)
-            check(state, rights.REQUIRED_PRIVILEGES)
+            rights.check(state, rights.REQUIRED_REJOIN_PRIVILEGES)
             if options.adds:
                 roles.check_new_replica_can_join(self._member, options.channel, options.account, self._server, state)
             try:
@@ -325,7 +324,7 @@ class FormerSourceRejoiner:
             )
         if self._options.undo_unreplicated:
             if rewind.has_unfinished_rewind(self._server):
-                check(state, rights.REWIND_PRIVILEGES)
+                rights.check(state, rights.REWIND_PRIVILEGES)
                 if rewind.finish_interrupted_rewind(self._old):
                     self._report(f"finished an interrupted rewind at {self._address}")
             if (split := self._find_unreplicated_gtids(state)).unreplicated_gtids:
@@ -440,7 +439,7 @@ class FormerSourceRejoiner:
         )
 
     def _undo_unreplicated_changes(self, before: DatabaseServerFacts, split: SharedAndUnreplicatedGtids) -> None:
-        check(look(self._server), rights.REWIND_PRIVILEGES)
+        rights.check(look(self._server), rights.REWIND_PRIVILEGES)
         if running := [link for link in before.links if not link.is_stopped]:
             self._server.execute_statements(statements.stop_replication_statements(before.dialect, running))
             split = self._find_unreplicated_gtids(before)

@@ -14,8 +14,8 @@ from kingbus.admin.health.report import get_receiver_error_code
 from kingbus.base.errors import KingbusError
 from kingbus.base.problems import ProblemCode
 from kingbus.failover.fitness import PromotionObstacleKind, assess_promotion_fitness
-from kingbus.failover.seed.comparison import describe_missing_tables
 from kingbus.failover.shared import roles, sightings
+from kingbus.failover.shared.contents import describe_missing_tables
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.relay import get_source_address, is_relay_source, report_omissions

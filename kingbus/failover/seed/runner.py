@@ -17,12 +17,11 @@ from kingbus.base.errors import NOTHING_CHANGED, KingbusError
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import escape_and_truncate, format_instance_seed_command, format_instance_verify_command
 from kingbus.failover.fitness import channel_connects_to
-from kingbus.failover.seed import clone, copy_command, prerequisites, rights
-from kingbus.failover.seed.comparison import describe_missing_tables
+from kingbus.failover.seed import clone, copy_command, prerequisites
 from kingbus.failover.seed.donors import DonorChooser
-from kingbus.failover.seed.rehearsal import CloneDryRun
-from kingbus.failover.shared import package_upgrade, roles
-from kingbus.failover.shared.contents import read_user_table_engines
+from kingbus.failover.seed.prerequisites import CloneDryRun
+from kingbus.failover.shared import package_upgrade, rights, roles
+from kingbus.failover.shared.contents import describe_missing_tables, read_user_table_engines
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.next_source import FailoverRequest

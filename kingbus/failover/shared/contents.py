@@ -1,12 +1,23 @@
-"""Finds tables that are missing or empty on a server that should be a copy of the source. Comparing GTID sets cannot
-reveal such tables. Only each table's first row is read.
+"""Finds tables that are missing or empty on a server that should be a copy of the source, such as a new replica or the
+donor of a seed.
+
+Comparing GTID sets cannot reveal such tables. Only each table's first row is read. A replica that seems to lack some is
+first given time to apply the source's transactions.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from contextlib import closing
 from typing import Final
 
+from kingbus.base.errors import KingbusError
+from kingbus.base.texts import escape_and_truncate
+from kingbus.failover.shared.loop import PollingLoop
+from kingbus.failover.shared.member import ClusterConnection
+from kingbus.failover.shared.relay import get_source_address
+from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.errors import ER_LOCK_WAIT_TIMEOUT, ServerRefusedError
-from kingbus.mysql.servers.server import AdminServerConnection
+from kingbus.mysql.servers.read_facts import look
+from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.mysql.statements.statement import SYSTEM_SCHEMAS_SQL, QualifiedTableName
 
 _QUERY_SECONDS_MAX: Final = 120.0
@@ -16,6 +27,7 @@ _USER_TABLES_QUERY: Final = (
     "SELECT table_schema, table_name, engine FROM information_schema.tables"  # noqa: S608
     f" WHERE table_schema NOT IN {SYSTEM_SCHEMAS_SQL} AND table_type <> 'TEMPORARY'"
 )
+APPLIER_STALL_TIMEOUT_SECONDS: Final = 600.0
 
 
 def read_user_table_engines(server: AdminServerConnection) -> dict[QualifiedTableName, str]:
@@ -71,3 +83,47 @@ def _read_first_row(server: AdminServerConnection, table: QualifiedTableName) ->
         return server.rows(f"SELECT * FROM {table.sql} LIMIT 1", seconds=_QUERY_SECONDS_MAX)  # noqa: S608
     except ServerRefusedError as error:
         return _LOCKED_TABLE_MARKER if error.code == ER_LOCK_WAIT_TIMEOUT else None
+
+
+def wait_for_replica_to_apply_gtids(
+    member: ClusterConnection, server: AdminServerConnection, gtids: GtidSet, report: Callable[[str], None]
+) -> None:
+    """Wait until the replica has applied `gtids`, for as long as it makes progress.
+
+    Raises KingbusError if the replica's applier fails or stalls.
+    """
+    loop, applied = PollingLoop(member, APPLIER_STALL_TIMEOUT_SECONDS, report, quiet=5.0), GtidSet()
+
+    def turn() -> str | None:
+        nonlocal applied
+        now = look(server)
+        if error := next((link.apply_error for link in now.links if link.apply_error), None):
+            raise KingbusError(f"{server.address} does not replicate: {error}")
+        if now.executed != applied:
+            applied = now.executed
+            loop.grant(APPLIER_STALL_TIMEOUT_SECONDS)
+        return f"{server.address} has not caught up yet" if now.missing_gtids(gtids) else None
+
+    loop.run(turn)
+
+
+def describe_missing_tables(
+    member: ClusterConnection,
+    channel: str,
+    account: OperatorAccount,
+    replica: AdminServerConnection,
+    report: Callable[[str], None],
+) -> str:
+    """Return the names of the source's tables that are missing or empty at a replica, or "" if there are none.
+
+    A replica that seems to lack tables is first given time to catch up. Raises KingbusError.
+    """
+    address = get_source_address(member.api.get_binlog_syncer_status(channel=channel))
+    with closing(account.create_server_connection(address, login_seconds=3.0)) as source:
+        if not (suspected := find_possibly_missing_tables(replica, source)):
+            return ""
+        wait_for_replica_to_apply_gtids(member, replica, look(source).executed, report)
+        # Reconnect to the source, because the wait may have exceeded its wait_timeout.
+        source.close()
+        lacking = find_tables_still_missing(replica, source, suspected)
+    return escape_and_truncate(", ".join(map(str, lacking)), 200)

@@ -10,9 +10,8 @@ from http import HTTPStatus
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.base.api_types import ClusterStatusData, InstanceData
-from kingbus.failover.shared.logins import Holder, is_borrowed
 from kingbus.failover.shared.member import ClusterConnection
-from kingbus.failover.shared.relay_users import find_generated_users, parse_server_id
+from kingbus.failover.shared.relay_users import Holder, find_generated_users, is_borrowed, parse_server_id
 from kingbus.mysql.servers.errors import ServerError
 from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.mysql.servers.server import OperatorAccount

@@ -1,8 +1,9 @@
 """Wraps the admin API requests that are sent to the kingbus cluster while a replica is promoted to source or attached
-to the relay.
+to the relay. Also counts the replicas at each node, so that the next one goes to the least used node.
 """
 
 import secrets
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -28,9 +29,7 @@ from kingbus.failover.shared import relay_users, replica_tls, setup_site, sighti
 from kingbus.failover.shared.loop import PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.next_source import FailoverRequest
-from kingbus.failover.shared.node_load import count_other_replicas
-from kingbus.failover.shared.observations import PromotionError, RelayState
-from kingbus.failover.shared.read_only import is_read_only_by_operator
+from kingbus.failover.shared.observations import PromotionError, RelayState, is_read_only_by_operator
 from kingbus.failover.shared.record import parse_promotion_record
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers import attachment
@@ -52,6 +51,8 @@ _EMPTY_SOURCE_RECORD: Final[RetiredData] = {
     "awaits_rejoin": False,
     "lost_at": None,
 }
+_COUNT_SECONDS_MAX: Final = 1.5
+"""Short, because a guard does not poll the replica meanwhile."""
 
 
 class PromotionRelayClient:
@@ -374,3 +375,12 @@ def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: st
         keeps_promotions=status["keeps_promotions"],
         promotion=parse_promotion_record(last) if (last := status.get("promotion")) else None,
     )
+
+
+def count_other_replicas(member: ClusterConnection, channel: str, server_id: int) -> Counter[str]:
+    """Count the replicas by their node's name, except the one with `server_id`. Empty if that is unknown."""
+    try:
+        replicas = member.api.get_cluster_status(seconds=_COUNT_SECONDS_MAX)["replicas"]
+    except AdminApiError:
+        return Counter()
+    return Counter(each["node"] for each in replicas if (each["channel"], each["server_id"]) != (channel, server_id))

@@ -1,5 +1,8 @@
-"""Lists the MySQL privileges needed to promote a replica to source, so that they can be checked before any server is
-changed.
+"""Lists the MySQL privileges needed to promote a replica to source, to make a former source a replica, and to seed a
+server, so that they can be checked before any server is changed.
+
+A seed needs its privileges beyond those for making the server a replica. The copy inherits the accounts of the server
+that it is copied from, so they are needed on both servers.
 """
 
 from typing import Final
@@ -10,6 +13,7 @@ from kingbus.mysql.servers.privileges import (
     GROUP_MEMBERS_PRIVILEGES,
     INSTALL_PLUGIN,
     PROMOTION_PRIVILEGES,
+    REPLICATION_ADMIN_PRIVILEGES,
     SEE_REPLICATION,
     SET_VARIABLES_PRIVILEGE,
     WORKER_STATUS_PRIVILEGES,
@@ -21,7 +25,6 @@ _GLOBAL_READ_LOCK_PRIVILEGE: Final = PrivilegeRequirement(
     task_description="block the writes of administrators, which read_only allows on MariaDB",
     mariadb=("RELOAD", "PROCESS", "CONNECTION ADMIN"),
 )
-
 SEMI_SYNC_SWITCH_PRIVILEGES: Final[PrivilegeRequirements] = (SET_VARIABLES_PRIVILEGE,)
 """The privileges needed to switch semi-sync on or off at a source."""
 SET_READ_ONLY_PRIVILEGES: Final[PrivilegeRequirements] = (
@@ -69,6 +72,38 @@ OPTIONAL_PROMOTION_PRIVILEGES: Final = (
     + GROUP_MEMBERS_PRIVILEGES
     + WORKER_STATUS_PRIVILEGES
 )
+REQUIRED_REJOIN_PRIVILEGES: Final[PrivilegeRequirements] = (
+    *SET_READ_ONLY_PRIVILEGES,
+    *REPLICATION_ADMIN_PRIVILEGES,
+    PrivilegeRequirement(task_description="read the former source's binary log", both=("REPLICATION SLAVE",)),
+)
+REWIND_PRIVILEGES: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(
+        task_description="take transactions back",
+        both=(*("SELECT", "INSERT", "UPDATE", "DELETE", "TRIGGER"), *("CREATE", "DROP", "CREATE TEMPORARY TABLES")),
+        mysql=("CONNECTION_ADMIN",),  # MySQL needs this privilege to write while `read_only` is on.
+        mariadb=("BINLOG ADMIN",),
+    ),
+    PrivilegeRequirement(task_description="end the other sessions during a rewind", both=("PROCESS",)),
+)
+OPTIONAL_REJOIN_PRIVILEGES: Final = REWIND_PRIVILEGES + KILL_SESSIONS_PRIVILEGES + MOVE_EVENTS_PRIVILEGES
+REQUIRED_SEED_PRIVILEGES: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(task_description="see all tables and sessions", both=("SELECT", "PROCESS")),
+)
+CLONE_PRIVILEGES: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(task_description="clone", mysql=("CLONE_ADMIN", "BACKUP_ADMIN", "INSERT", "CONNECTION_ADMIN")),
+)
+"""The privileges needed to clone. INSERT and CONNECTION_ADMIN allow installing the plugin while `read_only` is on."""
+XA_ROLLBACK_PRIVILEGES: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(task_description="roll back prepared XA transactions", mysql=("XA_RECOVER_ADMIN",)),
+)
+"""The privilege needed to roll back prepared XA transactions on the server that `kingbus instance seed` overwrites. It
+is not checked in advance; without it, the locks of such transactions block the copy.
+"""
+BACKUP_PRIVILEGES: Final[PrivilegeRequirements] = (
+    PrivilegeRequirement(task_description="run conf/seed-mariadb.sh", mariadb=("BINLOG MONITOR", "LOCK TABLES")),
+)
+OPTIONAL_SEED_PRIVILEGES: Final = XA_ROLLBACK_PRIVILEGES + CLONE_PRIVILEGES + BACKUP_PRIVILEGES
 
 
 def check(server: DatabaseServerFacts, needs: PrivilegeRequirements) -> None:

@@ -1,4 +1,8 @@
-"""Plans the changes that a site still needs, from its present state alone. No I/O."""
+"""Plans the changes that a site still needs, from its present state alone. No I/O.
+
+That includes what happens to the replicas' users at the relay when servers leave, or share a login. The plan of a
+relay-only site leaves every server alone but the source.
+"""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -6,19 +10,26 @@ from enum import Enum, auto
 from typing import Final
 
 from kingbus.failover.fitness import channel_connects_to
-from kingbus.failover.placement.choice import plan_moves
-from kingbus.failover.placement.move import find_move_obstacle
+from kingbus.failover.placement.move import find_move_obstacle, plan_moves
 from kingbus.failover.readiness.shortfalls import CheckedFeature
 from kingbus.failover.shared.observations import is_temporary_kingbus_channel
+from kingbus.failover.shared.relay_users import (
+    REPLICA_USER_PREFIX,
+    Holder,
+    is_borrowed,
+    judge_departure,
+    list_unclaimed,
+)
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
-from kingbus.setup.apply.login_plan import list_users_of_retired, plan_logins
+from kingbus.relay.state.instances import ROLE_SEEDING
 from kingbus.setup.apply.start import Start
-from kingbus.setup.folder.site import SetupError, Site
+from kingbus.setup.folder.site import SNAPSHOT_USER, SetupError, Site
 from kingbus.setup.install.machine import DISABLE_COMMAND, DISABLE_NODE_COMMAND
+from kingbus.setup.prepare import relay_rules
 from kingbus.setup.prepare.topology import names_of
-from kingbus.setup.running import checks, proxies, servers
+from kingbus.setup.running import checks, logged_accounts, proxies, servers
 from kingbus.setup.running.accounts import AccountState
 from kingbus.setup.running.members import Member, plan_members, select_leaving
 from kingbus.setup.running.nodes import NotYetError
@@ -27,6 +38,20 @@ from kingbus.setup.running.steps import Action, Step
 
 LAG_SECONDS_MAX: Final = 5
 """A replica with more lag is not expected to reach the primary's present position soon."""
+_RISKS: Final = {
+    Action.RETIRE_NODE: "a removed node's data directory cannot be used again",
+    Action.SEED: "the copy puts load on a replica, or on the primary if no replica is fit. The empty server is "
+    "restarted, and gets their accounts in place of its own",
+    Action.RELAY_ACCOUNT: "the new accounts accept their generated passwords from any host",
+    Action.ACKNOWLEDGE: "once its semi-sync replicas have moved, the primary's commits wait for a "
+    "majority of the nodes",
+    Action.MOVE: "each replica stops receiving for a moment. It becomes read-only, and a "
+    "candidate's scheduled events are disabled",
+    Action.SEMI_SYNC: "each commit then waits for a majority of the nodes, and hangs without one. "
+    "The way out: kingbus source semi-sync off HOST:PORT --as USER",
+    Action.ARM: "the guards then replace a dead primary on their own, and applications find the "
+    "new one only through a proxy",
+}
 
 
 class Trial(Enum):
@@ -42,20 +67,6 @@ class Trial(Enum):
 _TRIAL_NOTES: Final = {
     Trial.CONFIRMED: "just before the first change",
     Trial.PULLING: "once the relay pulls, before any replica is moved",
-}
-_RISKS: Final = {
-    Action.RETIRE_NODE: "a removed node's data directory cannot be used again",
-    Action.SEED: "the copy puts load on a replica, or on the primary if no replica is fit. The empty server is "
-    "restarted, and gets their accounts in place of its own",
-    Action.RELAY_ACCOUNT: "the new accounts accept their generated passwords from any host",
-    Action.ACKNOWLEDGE: "once its semi-sync replicas have moved, the primary's commits wait for a "
-    "majority of the nodes",
-    Action.MOVE: "each replica stops receiving for a moment. It becomes read-only, and a "
-    "candidate's scheduled events are disabled",
-    Action.SEMI_SYNC: "each commit then waits for a majority of the nodes, and hangs without one. "
-    "The way out: kingbus source semi-sync off HOST:PORT --as USER",
-    Action.ARM: "the guards then replace a dead primary on their own, and applications find the "
-    "new one only through a proxy",
 }
 
 
@@ -335,3 +346,155 @@ def _list_behind(replicas: Sequence[ServerState]) -> list[GtidSet]:
             link.is_running and max(link.delay, link.seconds_behind) <= LAG_SECONDS_MAX for link in each.facts.links
         )
     ]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LoginPlan:
+    steps: Sequence[Step]
+    notes: Sequence[str]
+    """The users that the operator must judge."""
+
+
+def plan_logins(site: Site, state: SiteState, seeds: Collection[str]) -> LoginPlan:
+    """Give each copy a login of its own, and then drop the users of the servers that are lost."""
+    cluster, generated = state.cluster, dict(state.cluster.generated_users)
+    holders = _list_holders(state, seeds)
+    lost = list(_list_lost(site, state, seeds))
+    for each in lost:
+        if each.address in site.changes.retired_servers:
+            del holders[each.address]
+    # If a lost replica's number is unknown, and no user is left for it, a copy of it may have that user.
+    is_unaccounted = not list_unclaimed(list(holders.values()), generated) and any(
+        not each.server_id and each.identity in cluster.readers for each in lost
+    )
+    numbers = {*generated.values()} - {each.server_id for each in holders.values()} if is_unaccounted else set()
+    owners = [*lost, *(Holder(address="", server_id=each) for each in numbers)]
+    steps = []
+    for server in state.servers:
+        if server.address in holders and server.address not in site.changes.retired_servers:
+            number = server.facts.server_id
+            others = [*owners, *(each for each in holders.values() if each.address != server.address)]
+            if user := _find_borrowed(server, others, cluster):
+                text = f"give {server.address} a user of its own at the relay, in place of {user}"
+                steps.append(Step(Action.OWN_LOGIN, server.address, text))
+                holders[server.address] = replace(holders[server.address], users=frozenset())
+                generated[f"{REPLICA_USER_PREFIX}{number}"] = number
+    if not lost:
+        return LoginPlan(steps=steps, notes=())
+    new_ids = [each.facts.server_id for each in state.servers if each.address in {e.address for e in lost}]
+    found = judge_departure(lost, list(holders.values()), generated, cluster.readers, new_ids=new_ids)
+    steps += [Step(Action.DROP_USER, e, f"drop the relay's user {e}, whose server has left") for e in found.dropped]
+    return LoginPlan(steps=steps, notes=found.notes)
+
+
+def list_users_of_retired(state: SiteState, address: str) -> list[str]:
+    """List the users that go when a server that answers is retired. Those of a lost one have steps of their own."""
+    number = next((each.facts.server_id for each in state.servers if each.address == address), 0)
+    return [name for name, owner in state.cluster.generated_users.items() if owner == number]
+
+
+def _list_holders(state: SiteState, seeds: Collection[str]) -> dict[str, Holder]:
+    """Describe the site's servers by their addresses, except the empty ones."""
+    holders = {address: _recall(state.cluster, address) for address in state.cluster.records}
+    for facts in (each.facts for each in state.servers):
+        users = frozenset(link.user for link in facts.links)
+        holders[facts.address] = Holder(
+            address=facts.address,
+            identity=facts.uuid,
+            server_id=facts.server_id,
+            users=users,
+            is_promoted=state.cluster.has_promoted and facts.address == state.cluster.source,
+        )
+    return {address: each for address, each in holders.items() if address not in seeds}
+
+
+def _list_lost(site: Site, state: SiteState, seeds: Collection[str]) -> Iterator[Holder]:
+    """Yield the recorded servers that are replaced, or that are retired and do not answer."""
+    present = {each.address: each.facts.uuid for each in state.servers}
+    for address, record in state.cluster.records.items():
+        is_other = address in seeds or present.get(address, record.identity) != record.identity
+        is_replaced = address in site.changes.new_servers and is_other and record.role != ROLE_SEEDING
+        if record.identity and (is_replaced or (address in site.changes.retired_servers and address not in present)):
+            yield _recall(state.cluster, address)
+
+
+def _recall(cluster: ClusterState, address: str) -> Holder:
+    identity = cluster.records[address].identity
+    return Holder(address=address, identity=identity, server_id=cluster.server_ids.get(address, 0))
+
+
+def _find_borrowed(server: ServerState, others: Sequence[Holder], cluster: ClusterState) -> str:
+    """Return another server's user with which this one logs in, if its channel can take a new login now."""
+    facts = server.facts
+    for link in (each for each in facts.links if channel_connects_to(each, cluster.names)):
+        is_free = not find_move_obstacle(facts, link, cluster.purged)
+        if is_free and is_borrowed(link.user, facts.server_id, others, cluster.generated_users):
+            return link.user
+    return ""
+
+
+def make_relay_plan(site: Site, state: SiteState) -> Plan:
+    """Plan the way to a relay that pulls, or raise KingbusError if the site could not get there."""
+    cluster, primary = state.cluster, checks.find_primary(site, state)
+    steps = plan_members(site.changes, cluster.members, moves_replicas=False)
+    checks.require_new_nodes(site, cluster)
+    checks.require_own_archive(cluster)
+    notes = [*cluster.faults, *relay_rules.list_notes(primary.survey)]
+    notes += [f"{e} has left the site, so {checks.UPDATE_ADVICE}" for e in checks.list_withdrawn(site, cluster)]
+    if cluster.closed_ports:
+        notes.append(
+            f"this machine cannot connect to {', '.join(cluster.closed_ports)}. The proxy needs the ports 3390 and 2728"
+        )
+    if not cluster.source:
+        relay_rules.require_source(primary.survey)
+    if lacks_account := _lacks_account(site, primary.relay_account, cluster):
+        _require_new_account(site, primary)
+        text = f"{primary.relay_account.describe_work(site.relay.name, primary.address)}, which its replicas get too"
+        steps.append(Step(Action.RELAY_ACCOUNT, primary.address, text))
+    # A site with tokens is to have no password at the primary.
+    if (lacks_account or not cluster.source) and not (cluster.has_readers or site.login):
+        checks.require_logged_accounts(site, primary)
+        text = f"create the account {SNAPSHOT_USER} at {primary.address}, which reads its databases for connectors"
+        steps.append(Step(Action.SNAPSHOT_ACCOUNT, primary.address, text))
+    if cluster.is_stopped or not cluster.source:
+        checks.require_nodes(cluster)
+        steps.append(Step(Action.PULL, primary.address, f"start pulling from {primary.address}"))
+    reminders = list(list_node_reminders(site, cluster))
+    return Plan(primary=primary.address, steps=steps, unlisted={Action.AWAIT_PULL}, notes=notes, reminders=reminders)
+
+
+def _lacks_account(site: Site, found: AccountState, cluster: ClusterState) -> bool:
+    """Tell whether to create the relay's account. A first start may have been undone after the relay had pulled."""
+    if not cluster.source:
+        return found is not AccountState.READY
+    if not found.needs_work or cluster.relay_user != site.relay.name:
+        return False
+    if site.login:
+        # The statement would stop the relay's own replicas too.
+        return cluster.is_stopped and not cluster.has_readers
+    return bool(site.relay.password) and not site.former
+
+
+def _require_new_account(site: Site, primary: ServerState) -> None:
+    if primary.relay_account is AccountState.FOREIGN:
+        raise SetupError(
+            f"{primary.address} already has an account {site.relay.name}, with another password",
+            hint="use the folder from which it was created. If no cluster uses it any more, run there: "
+            f"DROP USER IF EXISTS {site.relay.name}",
+        )
+    checks.require_logged_accounts(site, primary)
+    if site.login and not primary.facts.grants.has_privilege("PROCESS"):
+        raise SetupError(
+            f"{primary.facts.grants.account} cannot see whether {primary.address} has a replica outside Amazon's "
+            "service, which would stop at the statement that creates an account for tokens",
+            hint="give --as an administrator who has the privilege PROCESS",
+        )
+    if users := ", ".join(primary.readers_outside_amazon):
+        partial_revokes = primary.survey.variables.get("partial_revokes")
+        sql = logged_accounts.build_creation(site.relay_at_source, ["%"], primary.facts, partial_revokes)
+        raise SetupError(
+            f"{users} reads the binary log of {primary.address}. If that is a replica outside Amazon's service, it "
+            "would stop at the statement that creates an account for tokens",
+            hint="if it is only a connector, or its filters skip the schema mysql, run at the primary, and then repeat "
+            f"this command: {'; '.join(sql)}",
+        )

@@ -16,8 +16,8 @@ from kingbus.failover.adoption.probe import RelayLoginError, RelayLoginTest
 from kingbus.failover.adoption.survey import AttachInspector
 from kingbus.failover.channel.locks import acquire_rejoin_lock
 from kingbus.failover.shared import contents
-from kingbus.failover.shared.catching_up import wait_for_replica_to_apply_gtids
 from kingbus.failover.shared.channels import choose_channel_for_source
+from kingbus.failover.shared.contents import wait_for_replica_to_apply_gtids
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.observations import RelayState

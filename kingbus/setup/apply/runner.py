@@ -1,4 +1,4 @@
-"""Makes a checked plan, and performs its steps.
+"""Makes a checked plan, performs its steps, and waits for the evidence that the site has reached the chosen step.
 
 No progress is stored. After each step the site works, and the next plan leaves that step out.
 """
@@ -10,23 +10,31 @@ from itertools import groupby
 from typing import Final
 
 from kingbus.base.errors import KingbusError
+from kingbus.base.problems import ProblemCode
 from kingbus.failover.readiness.candidate_settings import Disputed, list_candidate_warnings
-from kingbus.setup.apply import backlog, machines, replication, snapshot_account
+from kingbus.failover.readiness.runner import assess_channel_readiness
+from kingbus.failover.readiness.shortfalls import CheckedFeature, select_blocking_requirements
+from kingbus.relay.state.failover_obstacles import FailoverObstacleKind, read_obstacle
+from kingbus.setup.apply import machines, replication
 from kingbus.setup.apply.context import PULL_SECONDS_MAX, Context
-from kingbus.setup.apply.plan import Plan, Trial, make_plan
+from kingbus.setup.apply.plan import Plan, Trial, make_plan, make_relay_plan
 from kingbus.setup.apply.rehearsal import Rehearsal
-from kingbus.setup.apply.relay_plan import make_relay_plan
-from kingbus.setup.folder.changes import Changes
 from kingbus.setup.folder.folder import Folder
+from kingbus.setup.folder.site import Changes, SetupError
 from kingbus.setup.renewal.relay_only import RelayOnlyRenewal
 from kingbus.setup.renewal.runner import Renewal
-from kingbus.setup.running import checks, revision
+from kingbus.setup.running import checks
 from kingbus.setup.running.nodes import changing_nothing, read_patiently
 from kingbus.setup.running.state import read_cluster, read_site
 from kingbus.setup.running.steps import Action, Step
 from kingbus.setup.update.runner import settle
 
 Performer = Callable[[Context, Sequence[str]], object]
+OTHER_GUARDS_SECONDS_MAX: Final = 10.0
+_PAUSE_HINTS: Final = {
+    FailoverObstacleKind.COOL_DOWN: "there is nothing to do; `kingbus status` says when the pause ends",
+    FailoverObstacleKind.PAUSED: "after your maintenance: kingbus source maintenance off",
+}
 
 
 def plan(context: Context) -> None:
@@ -96,7 +104,7 @@ def _try_plan(context: Context, is_last: bool) -> Plan | None:
         rehearsal.try_logins(found.trials[Trial.AT_ONCE])
     machines.check(context)
     if not cluster.source:
-        context.plan = replace(context.plan, start=backlog.plan_start(context))
+        context.plan = replace(context.plan, start=replication.plan_start(context))
     return context.plan
 
 
@@ -108,9 +116,12 @@ def _warn_of_candidates(context: Context) -> list[str]:
 
 
 def _record(context: Context, *, is_applied: bool) -> list[str]:
-    """Record the folder's revision, from which on other copies are outdated."""
-    if context.site.revision:
-        revision.record(context.nodes, context.site, is_applied=is_applied)
+    """Record the folder's revision, from which on other copies are outdated.
+
+    Raises AdminApiError, with status 409 if this folder is outdated.
+    """
+    if (site := context.site).revision:
+        context.nodes.api.put_site({"revision": site.revision, "based_on": site.based_on, "is_applied": is_applied})
     return []
 
 
@@ -149,7 +160,7 @@ PERFORM: Final[Mapping[Action, Performer]] = {
     Action.DROP_USER: _each(machines.drop_user),
     Action.SEED: _seed,
     Action.RELAY_ACCOUNT: _each(replication.create_relay_account),
-    Action.SNAPSHOT_ACCOUNT: _each(snapshot_account.create),
+    Action.SNAPSHOT_ACCOUNT: _each(replication.create_snapshot_account),
     Action.PULL: _once(replication.pull),
     Action.AWAIT_PULL: _once(replication.await_pull),
     Action.ACKNOWLEDGE: _once(replication.acknowledge),
@@ -162,3 +173,61 @@ PERFORM: Final[Mapping[Action, Performer]] = {
     Action.SPREAD: _once(lambda context: context.wait(partial(machines.spread, context), PULL_SECONDS_MAX)),
     Action.RENEW: _once(_renew),
 }
+
+
+def await_goal(context: Context) -> tuple[bool, str]:
+    """Wait for the step. Return whether it is ready or needs the operator, and the line that says so."""
+    nodes_up = len(context.site.nodes) - len(context.state.cluster.faults)
+    if context.goal is CheckedFeature.FAILOVER:
+        context.wait(partial(_why_not_guarded, context))
+        try:
+            context.wait(lambda: _why_guards_lack(context, nodes_up), OTHER_GUARDS_SECONDS_MAX)
+        except SetupError as error:
+            context.notes.append(str(error))
+    context.wait(partial(_why_not_ready, context), PULL_SECONDS_MAX, pause=2.0)
+    status = context.nodes.api.get_binlog_syncer_status()
+    if context.goal is CheckedFeature.RELAY:
+        return True, f"Relay: ready, pulling from {status['current_addr']}"
+    if context.goal is CheckedFeature.SEMI_SYNC:
+        return True, f"Semi-sync: ready, commits at {status['current_addr']} are safe"
+    if writable := [e for e in status["problems"] if e["code"] == ProblemCode.INSTANCE_STARTS_WRITABLE]:
+        context.notes += [each["action"] for each in writable]
+        servers = ", ".join(each["subject"] for each in writable)
+        return False, f"Automatic failover: armed, but {servers} would restart writable until the my.cnf has read_only"
+    candidate = status["failover"] and status["failover"]["candidate"]
+    return True, f"Automatic failover: ready{f', to {candidate}' if candidate else ''}"
+
+
+def _why_not_guarded(context: Context) -> str | None:
+    failover = context.nodes.api.get_binlog_syncer_status()["failover"]
+    if not failover or not failover["guards"]:
+        return "no guard runs; `journalctl -u kingbus-guard` on a node's machine says why"
+    if failover["candidate"]:
+        return None
+    if (obstacle := read_obstacle(failover)) and (hint := _PAUSE_HINTS.get(obstacle.kind)):
+        raise SetupError(f"all is set up, but automatic failover is not ready yet: {failover['obstacle']}", hint=hint)
+    return f"a guard would not fail over: {failover['obstacle']}"
+
+
+def _why_guards_lack(context: Context, expected: int) -> str | None:
+    failover = context.nodes.api.get_binlog_syncer_status()["failover"]
+    count = len(failover["guards"]) if failover else 0
+    return None if count >= expected else f"only {count} of {expected} nodes have a guard"
+
+
+def _why_not_ready(context: Context) -> str | None:
+    """Ask the rules of `doctor`, which judge a step whether or not it is in use."""
+    found = assess_channel_readiness(context.nodes, "", context.operator, compares_candidates=False)
+    verdict = next(each for each in found.feature_verdicts if each.feature is context.goal)
+    if not verdict.is_ready:
+        blocks = [
+            f"{server.address}: {each.text}"
+            for server in found.servers
+            for each in select_blocking_requirements(server.unmet_requirements)
+            if each.feature is not CheckedFeature.UNDO
+        ]
+        return f"the step {context.goal} is not ready: {'; '.join([verdict.detail, *blocks])}"
+    if context.goal is CheckedFeature.FAILOVER:
+        return _why_not_guarded(context)
+    is_safe = context.nodes.api.get_binlog_syncer_status()["commits_are_safe"]
+    return None if is_safe or context.goal is CheckedFeature.RELAY else "commits are not safe"

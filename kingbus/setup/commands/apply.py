@@ -68,7 +68,7 @@ def apply(
     """
     from kingbus.cli.common.dependent_replicas import list_steps_for_replicas
     from kingbus.failover.readiness.shortfalls import CheckedFeature
-    from kingbus.setup.apply import context, goal, runner
+    from kingbus.setup.apply import context, runner
     from kingbus.setup.folder.folder import Folder
     from kingbus.setup.folder.site import CA_FILE, TARGET_CA_FILE, Site
     from kingbus.setup.running.nodes import read_patiently
@@ -127,7 +127,7 @@ def apply(
             else:
                 remaining += _list_for_connectors(site, folder, state)
             remaining += [*readers, *plan.reminders]
-            is_ready, verdict = goal.await_goal(work)
+            is_ready, verdict = runner.await_goal(work)
             print_stdout("", verdict)
         finally:
             show_notes(map(complete, dict.fromkeys(work.notes)), "")

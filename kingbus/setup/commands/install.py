@@ -49,7 +49,7 @@ def install(
     from kingbus.setup.folder import folder_files
     from kingbus.setup.folder.bundle import NODE_CONFIG, RELAY_ONLY
     from kingbus.setup.folder.site import SetupError
-    from kingbus.setup.install import database_warnings, machine, removed_data, services
+    from kingbus.setup.install import checks, machine, own_node, services
     from kingbus.setup.install.installation import Installation
     from kingbus.setup.install.rollout import Rollout
 
@@ -74,7 +74,7 @@ def install(
             config, warnings = _check(installation, asks_bucket=root is None)
             node = installation.connect(stack)
             is_joining = config.initial_cluster_state == "existing"
-            is_removed = removed_data.is_marked(config.data_dir) or (is_joining and node.was_removed())
+            is_removed = own_node.is_marked_removed(config.data_dir) or (is_joining and node.was_removed())
             if is_removed and not is_joining:
                 raise SetupError(
                     f"the node on {given.host} was removed from the cluster, and this bundle is older than that",
@@ -87,14 +87,14 @@ def install(
             else:
                 warnings += _advise_restarts(installation, node)
             if is_removed:
-                aside = removed_data.set_aside(config.data_dir)
+                aside = own_node.set_aside(config.data_dir)
                 warnings.append(f"the removed member's data is now in {aside}; delete it if you do not need it")
             for warning in warnings:
                 print_stderr(f"kingbus: warning: {warning}")
             installation.write()
             # No commit waits for a site that is only a relay.
             if RELAY_ONLY not in given.files:
-                for warning in database_warnings.list_warnings(top, node.list_guarded_servers()):
+                for warning in checks.list_database_warnings(top, node.list_guarded_servers()):
                     print_stderr(f"kingbus: warning: {warning}")
             if root is not None:
                 title = f"# The files of {given.host} are written. Each command runs until you stop it:"

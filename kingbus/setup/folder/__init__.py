@@ -2,7 +2,7 @@
 
 | module | contains |
 |---|---|
-| `site`, `changes` | the kind, servers, nodes and accounts; the machines still to be added, replaced or retired |
+| `site` | the kind, servers, nodes and accounts; the machines still to be added, replaced or retired |
 | `folder`, `folder_files` | all contents of the folder; their change as one |
 | `bundle`, `config_text` | the files of one machine, packed into one; a node's configuration as plain keys |
 | `contents`, `templates` | the generated accounts and files; those made from `conf/` |

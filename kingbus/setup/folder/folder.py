@@ -9,7 +9,6 @@ from typing import Final, Self
 from kingbus.base.security.secrets import ClusterKeyring, SecretError
 from kingbus.setup.folder import contents, folder_files, templates
 from kingbus.setup.folder.bundle import Bundle
-from kingbus.setup.folder.changes import next_revision
 from kingbus.setup.folder.site import (
     CA_FILE,
     KEY_FILE,
@@ -20,6 +19,7 @@ from kingbus.setup.folder.site import (
     TARGET_CA_FILE,
     SetupError,
     Site,
+    next_revision,
 )
 
 PREVIOUS_PROXY_FILE: Final = f"{PROXY_FILE}.previous"

@@ -1,11 +1,16 @@
 """Describes a site: its kind, its servers, its nodes, and the accounts that were generated for it.
 
-`setup prepare` saves the description in a private folder, `setup update` renews it, and `setup apply` loads it. It
-does not say which server is the primary, because a failover changes that.
+`setup prepare` saves the description in a private folder, `setup update` renews it, and `setup apply` loads it. It does
+not say which server is the primary, because a failover changes that.
+
+`Changes` is what `setup update` was asked for, and `setup apply` has not carried out yet. `apply` adds and removes only
+what is listed there. So a machine that was withdrawn by another command stays away, whatever else a folder says.
 """
 
 import json
 import re
+import time
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final, Self
@@ -14,7 +19,6 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import Address, is_wildcard
 from kingbus.base.security.secrets import Secret
 from kingbus.cluster.storage import layout
-from kingbus.setup.folder.changes import Changes
 
 DEFAULT_FOLDER: Final = Path("site")
 SITE_FILE: Final = "site.json"
@@ -28,7 +32,6 @@ TARGET_CA_FILE: Final = "servers-ca.pem"
 """The copy of --target-tls-ca, if `prepare` was given one."""
 
 LOST_FOLDER_HINT: Final = 'to make the folder again, follow "A lost folder" in docs/operating/changing-a-site.md'
-
 _FIRST_FORMAT: Final = 1
 _UPDATED_FORMAT: Final = 2
 """Refused by 0.6.0, which would ignore the changes."""
@@ -37,6 +40,43 @@ _RELAY_ONLY_FORMAT: Final = 3
 _REVISIONS: Final = ("revision", "based_on", "secrets_revision")
 _BYTES_MAX: Final = 1 << 20
 _ACCOUNTS: Final = ("relay", "guard", "admin", "guard_admin")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Changes:
+    """Servers are given by their addresses, and nodes by their names."""
+
+    new_servers: tuple[str, ...] = ()
+    """To adopt, or to seed if they are empty."""
+    data_dirs: Mapping[str, str] = field(default_factory=dict)
+    """Those of the empty servers, which cannot be asked after an interrupted copy."""
+    retired_servers: tuple[str, ...] = ()
+    new_nodes: tuple[str, ...] = ()
+    lost_members: Mapping[str, str] = field(default_factory=dict)
+    """The id of the member that a new node of the same name replaces."""
+    retired_members: Mapping[str, str] = field(default_factory=dict)
+    """With their ids, because a name can be used again."""
+
+    def __bool__(self) -> bool:
+        return any(asdict(self).values())
+
+    @classmethod
+    def from_json(cls, data: Any) -> Self:
+        """Read what `asdict` has returned. Raises TypeError or ValueError."""
+        known = asdict(cls())
+        for key, value in dict(data).items():
+            if isinstance(known.get(key), tuple) and isinstance(value, list):
+                known[key] = tuple(map(str, value))
+            elif isinstance(known.get(key), dict) and isinstance(value, dict):
+                known[key] = {name: str(each) for name, each in value.items()}
+            else:
+                raise TypeError(key)
+        return cls(**known)
+
+
+def next_revision(*earlier: int) -> int:
+    """Return a number above `earlier`. It is the time in ms if possible, so two copies of a folder choose apart."""
+    return max((time.time_ns() // 1_000_000, *(each + 1 for each in earlier)))
 
 
 class SetupError(KingbusError):

@@ -3,9 +3,9 @@
 | module | contains |
 |---|---|
 | `installation` | the checks and files of one bundle on this machine |
-| `delivery`, `removed_data` | which of the machine's files a bundle replaces; a removed member's directory |
-| `rollout`, `own_node` | restart what is outdated; ask whether the cluster can spare it |
-| `machine`, `ports`, `selinux` | this machine's users, systemd and addresses; what SELinux forbids there |
-| `database_warnings` | what is wrong with the start and stop of this machine's database server |
+| `delivery` | which of the machine's files a bundle replaces |
+| `rollout`, `own_node` | restart what is outdated; ask whether the cluster can spare it; set removed data aside |
+| `machine` | this machine's users and systemd |
+| `checks` | its addresses, what SELinux forbids there, and faults in the start and stop of its database server |
 | `services` | the units as they must be on this machine, and the commands that stand in for them |
 """

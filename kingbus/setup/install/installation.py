@@ -46,7 +46,7 @@ from kingbus.setup.folder.bundle import (
 )
 from kingbus.setup.folder.config_text import change_values, parse_config
 from kingbus.setup.folder.site import SetupError
-from kingbus.setup.install import delivery, machine, ports, selinux, services
+from kingbus.setup.install import checks, delivery, machine, services
 from kingbus.setup.install.own_node import OwnNode
 
 _NODE_FOLDER: Final = "etc/kingbus/"
@@ -76,7 +76,7 @@ class Installation:
         self._receipt = f"{bundle.cluster} {bundle.host}\n".encode()
         self._takes_archive = False
         self.warnings: list[str] = []
-        ports.require_own_host(bundle.host)
+        checks.require_own_host(bundle.host)
         self._files = dict(bundle.files)
         if user is None:
             self._move_below_root()
@@ -112,14 +112,14 @@ class Installation:
             raise SetupError(f"{data} has another cluster's data", hint=_REMOVAL)
         if identity is None and self._former_units[NODE_UNIT] is None:
             # Later, the node itself may hold the ports.
-            ports.require_free_ports(self._config)
+            checks.require_free_ports(self._config)
         self._require_room_for_keys()
         if self._user is not None:
             machine.require_runnable(self._program, self._user)
         if self._archive is not None:
             self._check_archive(self._archive)
         listener = self._config.server.addr if self._config.server else None
-        self.warnings += selinux.list_warnings(self._root, listener.port if listener else DEFAULT_LISTENER_PORT)
+        self.warnings += checks.list_selinux_warnings(self._root, listener.port if listener else DEFAULT_LISTENER_PORT)
 
     @contextmanager
     def trial_config(self) -> Iterator[Config]:

@@ -2,15 +2,21 @@
 
 Machines that install at the same time take turns. A *claim* to the turn is a join token whose secret nobody has. That
 is the one record in the log that expires by itself.
+
+A removed member's data is set aside, so that its machine can be added again. The files stay inside the data directory,
+which may be a volume of its own.
 """
 
 import hashlib
+import itertools
+import os
 import secrets
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from functools import cache, cached_property
 from http import HTTPStatus
+from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -27,9 +33,12 @@ from kingbus.admin.health.stoppable import (
     mark_lagging_members,
 )
 from kingbus.base.api_types import SyncerStatusData
+from kingbus.base.files import make_directory_durably, path_exists, sync_directory
 from kingbus.base.security.secrets import Secret
 from kingbus.cluster.node.lag import CAUGHT_UP_LAG_THRESHOLD_SECONDS
 from kingbus.cluster.storage.directory import NodeIdentity, read_identity_file
+from kingbus.cluster.storage.files import LocalFileSystem
+from kingbus.cluster.storage.layout import FILES_CREATED_AS_MEMBER, IDENTITY_FILE, LOCK_FILE, NODE_REMOVED_MARKER_FILE
 from kingbus.daemon.config import Config
 from kingbus.relay.state.instances import ROLE_REPLICA
 from kingbus.relay.state.promotion import OPEN
@@ -41,6 +50,8 @@ _CLAIM_PREFIX: Final = "0000"
 CLAIM_SECONDS: Final = 90
 """Covers the check and the node's stop. From then on the others see that the node is missing."""
 POLL_SECONDS: Final = 0.5
+_EVIDENCE: Final = (IDENTITY_FILE, NODE_REMOVED_MARKER_FILE)
+"""Moved last, so that a repetition finishes an interrupted move."""
 
 
 class OwnNode:
@@ -217,3 +228,28 @@ def _describe_promotion(sources: Sequence[SyncerStatusData]) -> str:
         if (promotion := source.get("promotion")) and promotion["state"] in OPEN:
             return f"the promotion of {promotion['candidate']} is under way"
     return ""
+
+
+def is_marked_removed(data: Path) -> bool:
+    return path_exists(data / NODE_REMOVED_MARKER_FILE)
+
+
+def set_aside(data: Path) -> Path:
+    """Return the folder that then has the member's files. Raises DirectoryInUseError or OSError."""
+    names = [name for name in FILES_CREATED_AS_MEMBER if name not in _EVIDENCE] + list(_EVIDENCE)
+    names = [name for name in names if path_exists(data / name)]
+    folders = (data / f"removed-{number}" for number in itertools.count(1))
+    aside = next(each for each in folders if not any(path_exists(each / name) for name in names))
+    files, owner = LocalFileSystem(), data.stat()
+    lock = files.lock(data / LOCK_FILE)
+    try:
+        make_directory_durably(aside, mode=0o700)
+        for path in (aside, data / LOCK_FILE):
+            os.chown(path, owner.st_uid, -1, follow_symlinks=False)
+        for name in names:
+            (data / name).rename(aside / name)
+            sync_directory(aside)
+            sync_directory(data)
+    finally:
+        files.unlock(lock)
+    return aside

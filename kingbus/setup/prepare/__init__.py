@@ -3,9 +3,9 @@
 | module | contains |
 |---|---|
 | `survey`, `topology` | read the servers; find the primary and check its replicas |
-| `settings`, `reserve` | the lines of `my.cnf` that the servers lack; the size of the nodes' reserve |
-| `start` | checks `--start-from` |
+| `settings` | the lines of `my.cnf` that the servers lack |
+| `start` | checks `--start-from`, and chooses the size of the nodes' reserve |
 | `relay_rules` | all that a relay-only site asks of its primary |
-| `server_steps`, `option_places` | the operator's steps that put them in place; the commands for that |
+| `server_steps` | the operator's steps that put the lines in place, with their commands |
 | `runner` | checks the servers, and writes the site's folder |
 """

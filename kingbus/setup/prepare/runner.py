@@ -25,8 +25,7 @@ from kingbus.setup.folder import bundle, contents, folder_files, sizing, templat
 from kingbus.setup.folder.contents import Archive
 from kingbus.setup.folder.site import CA_FILE, KEY_FILE, SITE_FILE, TARGET_CA_FILE, Kind, SetupError, Site
 from kingbus.setup.prepare import relay_rules, server_steps, settings, survey, topology
-from kingbus.setup.prepare.reserve import choose_reserve
-from kingbus.setup.prepare.start import require_start
+from kingbus.setup.prepare.start import choose_reserve, require_start
 
 STALE_DUMP_SECONDS_MAX: Final = 10.0
 

@@ -3,9 +3,8 @@
 | module | contains |
 |---|---|
 | `secrets` | the folder's new secrets, and the end of the former ones |
-| `checks` | the reasons to refuse |
+| `checks` | the reasons to refuse; which users at the relay are a replica's own |
 | `cluster` | the cluster key, and the accounts at the nodes |
 | `passwords` | an account's password and sessions at one server |
-| `replicas` | a replica's password at the relay |
 | `runner`, `relay_only` | the order of the steps; those that differ at a relay-only site |
 """

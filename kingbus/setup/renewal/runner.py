@@ -16,9 +16,9 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.base.texts import quote_shell_word
 from kingbus.failover.channel.change import change_channel, read_channel
 from kingbus.failover.channel.locks import ServerBusyError, exclusive
-from kingbus.failover.shared.logins import advise_drop
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
 from kingbus.failover.shared.relay import get_source_address
+from kingbus.failover.shared.relay_users import advise_drop
 from kingbus.failover.shared.setup_site import name_interim
 from kingbus.failover.shared.unlogged import drop_users
 from kingbus.mysql.binlog.gtid import GtidSet
@@ -31,7 +31,7 @@ from kingbus.relay.state.promotion import OPEN
 from kingbus.setup.folder.contents import generate_password
 from kingbus.setup.folder.folder import Folder
 from kingbus.setup.folder.site import DEFAULT_FOLDER, Account, SetupError
-from kingbus.setup.renewal import checks, passwords, replicas
+from kingbus.setup.renewal import checks, passwords
 from kingbus.setup.renewal.cluster import ClusterSecrets
 from kingbus.setup.running.nodes import NotYetError, SiteNodes
 from kingbus.setup.running.state import SiteState
@@ -134,7 +134,7 @@ class Renewal:
                 raise SetupError(f"a server would keep the old passwords: {error}", hint=self._advise_removal(address))
         servers = [each for each in state.servers if each.address not in skipped]
         users, all_facts = self._nodes.api.get_users(), [each.facts for each in servers]
-        self._users = {each.address: replicas.list_own_users(each, all_facts, users) for each in all_facts}
+        self._users = {each.address: checks.list_own_users(each, all_facts, users) for each in all_facts}
         status = self._nodes.api.get_binlog_syncer_status()
         if not (status["promotion"] or status["retired"]) and state.cluster.source in self._users:
             # The first primary has never replicated from the relay, so a user of its number is an operator's.
@@ -241,7 +241,7 @@ class Renewal:
     def _find_links(self, facts: DatabaseServerFacts, user: str, relay_names: frozenset[str]) -> list[ReplicaStatus]:
         """Return the channels that log in as `user` or its stand-in. Refuse if they cannot take another login now."""
         names = {user, name_interim(user)}
-        links = [link for link in replicas.list_relay_links(facts, relay_names) if link.user in names]
+        links = [link for link in checks.list_relay_links(facts, relay_names) if link.user in names]
         purged = GtidSet.parse(self._nodes.api.get_binlog_syncer_status()["purged_gtid_set"])
         checks.require_restartable(facts, links, purged)
         return links
@@ -269,7 +269,7 @@ class Renewal:
         """Refuse to end certificates on which the site's own replicas may depend."""
         outdated = self._cluster.list_certified(only_outdated=True)
         for server in state.servers if outdated else ():
-            if any("SSL_CERT" in link.tls for link in replicas.list_relay_links(server.facts, state.cluster.names)):
+            if any("SSL_CERT" in link.tls for link in checks.list_relay_links(server.facts, state.cluster.names)):
                 raise SetupError(
                     f"the certificates of {', '.join(outdated)} must end, but {server.address} may replicate with one",
                     hint="replace their files with new ones, and then repeat this command: "
@@ -281,14 +281,14 @@ class Renewal:
             yield f"the guard {name} has none of the new bundles, and can no longer log in"
         for address in sorted(state.cluster.records.keys() - self._users.keys()):
             yield f"{address} is recorded, but not approved, so its passwords stay as they are"
-        for name in replicas.list_ownerless_users([each.facts for each in state.servers], self._nodes.api.get_users()):
+        for name in checks.list_ownerless_users([each.facts for each in state.servers], self._nodes.api.get_users()):
             yield (
                 f"the relay's user {name} belongs to no server of the site, so its password stays. "
                 f"If it is that of a server that has left: {advise_drop(name)}"
             )
         for server in (each for each in state.servers if each.address in self._users):
             own = self._users[server.address]
-            for link in replicas.list_relay_links(server.facts, state.cluster.names):
+            for link in checks.list_relay_links(server.facts, state.cluster.names):
                 if link.user not in {*own, *map(name_interim, own)}:
                     yield (
                         f"{server.address} replicates as {link.user}, which others may use, so that password stays: "

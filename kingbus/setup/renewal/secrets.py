@@ -5,9 +5,9 @@ from typing import Any, Final
 
 from kingbus.base.security.authority import TrustedAuthorities, drop_former_authorities, trusted_authorities_pem
 from kingbus.base.security.secrets import ClusterKeyring
-from kingbus.setup.folder.changes import next_revision
 from kingbus.setup.folder.contents import generate_password
 from kingbus.setup.folder.folder import Folder
+from kingbus.setup.folder.site import next_revision
 
 _ACCOUNTS: Final = ("relay", "guard", "admin", "guard_admin")
 

@@ -3,7 +3,6 @@
 | module | contains |
 |---|---|
 | `nodes`, `state` | the connection to the site's nodes; reads the cluster and the servers |
-| `revision` | the cluster's record of which copy of the folder is current |
 | `checks`, `members`, `servers` | the reasons to refuse; the rules for nodes and servers that come or go |
 | `proxies` | which proxies need a new file, and when |
 | `steps` | the kinds of change, in their order |

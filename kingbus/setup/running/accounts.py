@@ -11,8 +11,6 @@ from dataclasses import replace
 from enum import Enum, auto
 from typing import Final
 
-from kingbus.failover.rejoin import rights as rejoin_rights
-from kingbus.failover.seed.rights import XA_ROLLBACK_PRIVILEGES
 from kingbus.failover.shared import rights
 from kingbus.failover.shared.relay_accounts import read_grants_by_user_name
 from kingbus.failover.shared.setup_site import name_interim
@@ -29,9 +27,9 @@ _GUARD_NEEDS: Final = (
     rights.REQUIRED_PROMOTION_PRIVILEGES
     + rights.OPTIONAL_PROMOTION_PRIVILEGES
     + rights.KILL_COMMITS_PRIVILEGES
-    + rejoin_rights.REQUIRED_PRIVILEGES
-    + rejoin_rights.OPTIONAL_REJOIN_PRIVILEGES
-    + XA_ROLLBACK_PRIVILEGES
+    + rights.REQUIRED_REJOIN_PRIVILEGES
+    + rights.OPTIONAL_REJOIN_PRIVILEGES
+    + rights.XA_ROLLBACK_PRIVILEGES
 )
 
 

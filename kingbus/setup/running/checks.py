@@ -6,7 +6,6 @@ from typing import Final
 from kingbus.base.inputs.addresses import Address
 from kingbus.failover.readiness.server_rules import list_unmet_requirements_before_setup
 from kingbus.failover.readiness.shortfalls import CheckedFeature, select_blocking_requirements
-from kingbus.failover.rejoin import rights as rejoin_rights
 from kingbus.failover.shared import rights, statements
 from kingbus.mysql.binlog.gtid import abbreviate_gtid_set
 from kingbus.relay.state.instances import ROLE_FORMER_SOURCE
@@ -267,7 +266,7 @@ def require_replica(server: ServerState) -> None:
     for link in server.facts.links:
         if link.apply_error and link.receives == "Yes":
             raise SetupError(f"{server.address} does not replicate: {link.apply_error}")
-    server.facts.require_privileges(rejoin_rights.REQUIRED_PRIVILEGES)
+    server.facts.require_privileges(rights.REQUIRED_REJOIN_PRIVILEGES)
 
 
 def require_candidate(site: Site, server: ServerState, primary: Server, goal: CheckedFeature, login: str) -> None:

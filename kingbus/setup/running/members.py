@@ -7,8 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus.setup.folder.changes import Changes
-from kingbus.setup.folder.site import SetupError
+from kingbus.setup.folder.site import Changes, SetupError
 from kingbus.setup.running.nodes import NotYetError
 from kingbus.setup.running.steps import Action, Step
 

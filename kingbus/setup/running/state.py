@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from kingbus.admin.api.client import NodeWaitingError
 from kingbus.base.api_types import ProxyData
 from kingbus.base.inputs.addresses import Address
-from kingbus.failover.adoption.semi_sync_replicas import acknowledges
+from kingbus.failover.channel.change import acknowledges
 from kingbus.failover.shared import roles
 from kingbus.failover.shared.contents import read_user_table_engines
 from kingbus.failover.shared.login_survey import find_server_id, list_readers
@@ -24,11 +24,10 @@ from kingbus.relay.state.instances import DatabaseInstance
 from kingbus.relay.state.promotion import OPEN
 from kingbus.setup.folder.site import Node, SetupError, Site, is_plain_host
 from kingbus.setup.prepare.survey import Server, read_server
-from kingbus.setup.running import accounts, logged_accounts, revision
+from kingbus.setup.running import accounts, logged_accounts
 from kingbus.setup.running.accounts import AccountState
 from kingbus.setup.running.members import Member
 from kingbus.setup.running.nodes import NODE_HINT, SiteNodes, is_open
-from kingbus.setup.running.revision import Recorded
 
 _PROGRAMS_SQL: Final = (
     (
@@ -37,6 +36,15 @@ _PROGRAMS_SQL: Final = (
     ),
     "SELECT CONCAT(event_schema, '.', event_name) AS name FROM information_schema.events",
 )
+
+
+@dataclass(frozen=True, slots=True)
+class Recorded:
+    """The cluster's record of the folder's revision, by which outdated copies are refused."""
+
+    revision: int = 0
+    is_applied: bool = False
+    """Whether `setup apply` has finished with this revision."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,7 +87,7 @@ class ClusterState:
     purged: GtidSet = field(default_factory=GtidSet)
     has_named_channels: bool = False
     proxies: Sequence[ProxyData] = ()
-    recorded: Recorded = field(default_factory=lambda: Recorded(revision=0, is_applied=False))
+    recorded: Recorded = field(default_factory=Recorded)
 
     @property
     def is_finished(self) -> bool:
@@ -190,8 +198,13 @@ def read_cluster(site: Site, nodes: SiteNodes, *, may_change: bool = False) -> C
         uninstalled={node.name: str(error) for node, error in new.items() if not isinstance(error, NodeWaitingError)},
         approved=[row["address"] for row in rows if row["is_approved"]],
         proxies=api.get_cluster_status()["proxies"] if site.changes or may_change else (),
-        recorded=revision.fetch(nodes),
+        recorded=_fetch_recorded(nodes),
     )
+
+
+def _fetch_recorded(nodes: SiteNodes) -> Recorded:
+    found = nodes.api.get_site()
+    return Recorded(found["revision"], found["is_applied"])
 
 
 def read_members(nodes: SiteNodes) -> dict[str, Member]:

@@ -11,14 +11,13 @@ from kingbus import __version__
 from kingbus.base.api_types import AtRestData
 from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
 from kingbus.failover.readiness.candidate_settings import Disputed, list_candidate_warnings
-from kingbus.failover.readiness.managed import is_run_by_provider
+from kingbus.failover.readiness.site_rules import is_run_by_provider
 from kingbus.failover.shared.unlogged import read_hosts
 from kingbus.mysql.servers.server import OperatorAccount
 from kingbus.setup.folder import templates
 from kingbus.setup.folder.bundle import NODE_CONFIG, RELAY_ONLY
-from kingbus.setup.folder.changes import Changes, next_revision
 from kingbus.setup.folder.folder import Folder
-from kingbus.setup.folder.site import PROXY_FILE, Node, SetupError, Site
+from kingbus.setup.folder.site import PROXY_FILE, Changes, Node, SetupError, Site, next_revision
 from kingbus.setup.install.machine import DISABLE_GUARD_COMMAND
 from kingbus.setup.prepare import server_steps, settings
 from kingbus.setup.renewal import secrets

@@ -10,9 +10,9 @@ from kingbus.base.api_types import AtRestData
 from kingbus.base.security.authority import CA_COMMON_NAME_PREFIX
 from kingbus.daemon.config import parse_text
 from kingbus.setup.folder.bundle import NODE_CONFIG, Bundle
-from kingbus.setup.folder.changes import next_revision
 from kingbus.setup.folder.config_text import format_config, parse_config
 from kingbus.setup.folder.contents import format_reserve
+from kingbus.setup.folder.site import next_revision
 from kingbus.setup.running.members import Member
 
 

@@ -5,8 +5,7 @@ from dataclasses import dataclass, replace
 
 from kingbus.base.inputs.addresses import Address
 from kingbus.setup.folder import sizing
-from kingbus.setup.folder.changes import Changes
-from kingbus.setup.folder.site import GUARDED, RELAY_ONLY, Node, SetupError, Site, is_plain_host
+from kingbus.setup.folder.site import GUARDED, RELAY_ONLY, Changes, Node, SetupError, Site, is_plain_host
 from kingbus.setup.running.state import ClusterState
 
 

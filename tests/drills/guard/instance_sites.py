@@ -6,7 +6,7 @@ import signal
 import subprocess
 from collections.abc import Iterator
 
-from kingbus.failover.seed import rights as seed_rights
+from kingbus.failover.shared import rights
 from tests.drills.guard.sites import OPERATOR, SERVERS, Site
 from tests.support.privileges import create_user
 from tests.support.servers import MySQLServer
@@ -18,7 +18,7 @@ class InstanceSite(Site):
     _CANDIDATES = ()
     _ROUTED_WRITERS = 1
     _WRITE_EVERY = 0.15
-    _RIGHTS = Site._RIGHTS + seed_rights.REQUIRED_SEED_PRIVILEGES + seed_rights.OPTIONAL_SEED_PRIVILEGES
+    _RIGHTS = Site._RIGHTS + rights.REQUIRED_SEED_PRIVILEGES + rights.OPTIONAL_SEED_PRIVILEGES
     _SERVER_SETTINGS = (
         "innodb_buffer_pool_size=16M",
         "loose_innodb_redo_log_capacity=8M",

@@ -15,8 +15,7 @@ from typing import Any
 import httpx
 import pymysql
 
-from kingbus.failover.rejoin import rights as rejoin_rights
-from kingbus.failover.shared import rights as promotion_rights
+from kingbus.failover.shared import rights
 from tests.drills.estate.estates import ViolationError
 from tests.drills.guard import applications
 from tests.drills.guard.applications import Applications
@@ -63,10 +62,10 @@ class Site:
     _ROUTED_WRITERS = 4
     _WRITE_EVERY = 0.05
     _RIGHTS = (
-        promotion_rights.REQUIRED_PROMOTION_PRIVILEGES
-        + promotion_rights.OPTIONAL_PROMOTION_PRIVILEGES
-        + rejoin_rights.REQUIRED_PRIVILEGES
-        + rejoin_rights.OPTIONAL_REJOIN_PRIVILEGES
+        rights.REQUIRED_PROMOTION_PRIVILEGES
+        + rights.OPTIONAL_PROMOTION_PRIVILEGES
+        + rights.REQUIRED_REJOIN_PRIVILEGES
+        + rights.OPTIONAL_REJOIN_PRIVILEGES
     )
 
     def __init__(self, flavor: str, directory: Path, layout: Layout = TIDY) -> None:

@@ -20,8 +20,8 @@ import pytest
 from kingbus.base.security.secrets import Secret
 from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.failover.channel.locks import PROMOTION_LOCK_NAME
-from kingbus.failover.guard.other_promoter import OtherPromoter
 from kingbus.failover.guard.runner import Guard, GuardOptions
+from kingbus.failover.guard.takeover import OtherPromoter
 from kingbus.failover.promotion.runner import Promotion, PromotionOptions
 from kingbus.failover.rejoin.runner import RejoinOptions
 from kingbus.failover.shared.loop import SourceSwitchTimeoutError

@@ -18,8 +18,7 @@ from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS, SemiSyn
 from kingbus.relay.source.advice import SettingCheckResult
 from kingbus.relay.state.instances import ROLE_FORMER_SOURCE, DatabaseInstance
 from kingbus.setup.apply.plan import Plan, Trial, make_plan
-from kingbus.setup.folder.changes import Changes
-from kingbus.setup.folder.site import Account, SetupError, Site
+from kingbus.setup.folder.site import Account, Changes, SetupError, Site
 from kingbus.setup.prepare.survey import Server
 from kingbus.setup.running import accounts
 from kingbus.setup.running.accounts import AccountState

@@ -5,8 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.setup.folder.changes import Changes
-from kingbus.setup.folder.site import SetupError
+from kingbus.setup.folder.site import Changes, SetupError
 from kingbus.setup.running.members import Member, plan_members
 from kingbus.setup.running.steps import Action
 

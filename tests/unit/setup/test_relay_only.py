@@ -13,11 +13,10 @@ from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.privileges import Grants
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.relay.source.advice import VERDICT_WARNING, SettingCheckResult
-from kingbus.setup.apply.relay_plan import make_relay_plan
-from kingbus.setup.apply.snapshot_account import list_grants
+from kingbus.setup.apply.plan import make_relay_plan
+from kingbus.setup.apply.replication import list_snapshot_grants
 from kingbus.setup.folder import templates
-from kingbus.setup.folder.changes import Changes
-from kingbus.setup.folder.site import GUARDED, RELAY_ONLY, SITE_FILE, Account, Node, SetupError, Site
+from kingbus.setup.folder.site import GUARDED, RELAY_ONLY, SITE_FILE, Account, Changes, Node, SetupError, Site
 from kingbus.setup.prepare.survey import Server
 from kingbus.setup.running import logged_accounts
 from kingbus.setup.running.accounts import AccountState
@@ -67,7 +66,7 @@ def test_a_new_site_gets_an_account_and_pulls_and_a_finished_one_nothing():
 
 @pytest.mark.parametrize(("version", "lock"), [("8.0.33", "FLUSH_TABLES"), ("5.7.44", "RELOAD")])
 def test_the_account_for_snapshots_reads_only_the_users_databases(version, lock):
-    grants = list_grants(primary(version, "ALL PRIVILEGES").facts, ["mysql", "my_ql"], has_wildcards=True)
+    grants = list_snapshot_grants(primary(version, "ALL PRIVILEGES").facts, ["mysql", "my_ql"], has_wildcards=True)
     assert grants == {"*.*": ["REPLICATION CLIENT", lock], r"`my\_ql`.*": ["SELECT", "LOCK TABLES"]}
 
 

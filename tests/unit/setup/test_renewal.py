@@ -16,7 +16,7 @@ from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.setup.folder import bundle, contents
 from kingbus.setup.folder.folder import Folder
 from kingbus.setup.folder.site import Account, Node, SetupError
-from kingbus.setup.renewal import checks, passwords, replicas
+from kingbus.setup.renewal import checks, passwords
 from kingbus.setup.renewal.secrets import begin, finish
 from kingbus.setup.running.nodes import NotYetError
 
@@ -122,12 +122,12 @@ def test_dormant_user_is_renewed_but_not_one_that_another_server_shares() -> Non
     users: Any = [{"name": name, "channel": "", "role": "replication"} for name in names]
     users.append({"name": "replica_1_orders", "channel": "orders", "role": "replication"})
     servers = [server(1), *(server(number, ReplicaStatus(user="replica_2")) for number in (2, 3))]
-    assert [replicas.list_own_users(each, servers, users) for each in servers] == [["replica_1"], [], []]
-    assert replicas.list_ownerless_users(servers, users) == ["replica_10"]
+    assert [checks.list_own_users(each, servers, users) for each in servers] == [["replica_1"], [], []]
+    assert checks.list_ownerless_users(servers, users) == ["replica_10"]
 
 
 def test_user_without_its_role_is_renewed_only_after_an_interruption() -> None:
     users: Any = [{"name": "replica_1", "channel": "", "role": "read"}]
-    assert replicas.list_own_users(server(1), [], users) == []
+    assert checks.list_own_users(server(1), [], users) == []
     users.append({"name": "replica_1_temp", "channel": "", "role": "replication"})
-    assert replicas.list_own_users(server(1), [], users) == ["replica_1"]
+    assert checks.list_own_users(server(1), [], users) == ["replica_1"]

@@ -15,8 +15,8 @@ from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.relay.source.advice import SettingCheckResult
 from kingbus.setup.folder import sizing
 from kingbus.setup.folder.site import SetupError
-from kingbus.setup.prepare import option_places, server_steps, settings, topology
-from kingbus.setup.prepare.reserve import choose_reserve
+from kingbus.setup.prepare import server_steps, settings, topology
+from kingbus.setup.prepare.start import choose_reserve
 from kingbus.setup.prepare.survey import Server
 
 GB, DAY, VERSION = 1 << 30, 86400, "10.11.19-MariaDB"
@@ -145,14 +145,14 @@ def reading(*files, **changes):
     ],
 )
 def test_lines_go_where_the_server_reads_them_last(files, words):
-    command, *_ = option_places.list_copy_commands(reading(*files), "site/db1.cnf", [])
+    command, *_ = server_steps.list_copy_commands(reading(*files), "site/db1.cnf", [])
     assert words in command
 
 
 def test_no_command_is_printed_that_could_hit_another_server_of_the_machine():
     both = [reading("/etc/my.cnf"), reading("/etc/my.cnf", address="db1:3307")]
-    assert option_places.list_copy_commands(both[0], "file", both) == []
-    assert option_places.list_restart_commands(both[0], both) == []
+    assert server_steps.list_copy_commands(both[0], "file", both) == []
+    assert server_steps.list_restart_commands(both[0], both) == []
 
 
 def test_only_a_candidate_is_restarted_to_log_what_it_applies():

@@ -33,7 +33,7 @@ from kingbus.failover.commands.guard import _connect_when_relay_is_up
 from kingbus.failover.readiness.inspection import ServerInspection
 from kingbus.failover.readiness.server_rules import _find_server_setting_problems
 from kingbus.failover.rejoin.runner import advise_on_replica_config_file
-from kingbus.failover.shared.reserved_grant import GrantNote, list_further_warnings
+from kingbus.failover.shared.relay_accounts import GrantNote, list_further_warnings
 from kingbus.failover.shared.setup_site import UnguardedSiteNote
 from kingbus.mysql.binlog.event_types import EventType
 from kingbus.mysql.binlog.gtid import GtidSet

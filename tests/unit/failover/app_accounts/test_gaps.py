@@ -2,8 +2,17 @@
 
 import pytest
 
-from kingbus.failover.app_accounts.comparison import find_gaps, summarize
-from kingbus.failover.app_accounts.model import NATIVE_PLUGIN, PUBLIC, Account, Method, Name, Privilege, ServerAccounts
+from kingbus.failover.app_accounts.comparison import (
+    NATIVE_PLUGIN,
+    PUBLIC,
+    Account,
+    Method,
+    Name,
+    Privilege,
+    ServerAccounts,
+    find_gaps,
+    summarize,
+)
 
 APP = Name("app", "%")
 SALTED = "caching_sha2_password"

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.failover.guard.machine_note import MACHINE_NOTE_FILE, Machine, MachineNote
+from kingbus.failover.guard.home import MACHINE_NOTE_FILE, Machine, MachineNote
 from tests.support.networks import inside, own_network
 
 URL = "http://10.0.0.1:9595"

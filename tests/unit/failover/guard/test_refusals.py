@@ -1,6 +1,6 @@
 """When a guard repeats a refused login."""
 
-from kingbus.failover.guard.refusals import WAITING_ATTEMPTS_MAX, LoginRefusals
+from kingbus.failover.guard.watcher import WAITING_ATTEMPTS_MAX, LoginRefusals
 
 
 def test_missing_account_is_tried_often_but_not_for_ever() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from kingbus.base.errors import KingbusError
 from kingbus.failover.guard import testimony_file, witness
-from kingbus.failover.guard.backlog import CatchUpTimeEstimator, ReceiverStallDetector
+from kingbus.failover.guard.watcher import CatchUpTimeEstimator, ReceiverStallDetector
 from kingbus.failover.guard.witness import SEMI_SYNC_SEEN_OFF_REASON, SOURCE_NOT_MONITORED_REASON
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect

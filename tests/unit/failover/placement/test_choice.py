@@ -2,7 +2,7 @@
 
 from itertools import product
 
-from kingbus.failover.placement.choice import plan_moves
+from kingbus.failover.placement.move import plan_moves
 from kingbus.mysql.servers.attachment import choose_next_relay_node, rank_nodes_as_replica_source
 
 LISTENERS = ["a:1", "b:1", "c:1"]

@@ -5,8 +5,7 @@ from typing import Any
 
 import pytest
 
-from kingbus.failover.shared.logins import Holder, is_borrowed, judge_departure
-from kingbus.failover.shared.relay_users import find_generated_users
+from kingbus.failover.shared.relay_users import Holder, find_generated_users, is_borrowed, judge_departure
 
 USERS = {"replica_2": 2, "replica_3": 3}
 

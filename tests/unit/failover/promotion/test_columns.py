@@ -5,8 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.failover.promotion.column_check import ColumnCheck, Reading
-from kingbus.failover.promotion.columns import describe_difference
+from kingbus.failover.promotion.column_check import ColumnCheck, Reading, describe_difference
 from kingbus.failover.promotion.observations import PromotionObservations, PromotionStepKind
 from kingbus.failover.shared.observations import OldSourceReachability, OldSourceState, PromotionError, RelayState
 from kingbus.failover.verify.definitions import Column

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from kingbus.base.errors import KingbusError
-from kingbus.failover.readiness import managed, server_rules
+from kingbus.failover.readiness import server_rules, site_rules
 from kingbus.failover.readiness.inspection import ServerInspection
 from kingbus.failover.readiness.remedies import collect_server_fixes
 from kingbus.failover.readiness.shortfalls import CheckedFeature
@@ -46,21 +46,23 @@ def with_relay_account(privilege: str) -> ServerInspection:
 def test_only_unused_features_that_a_provider_withholds_are_unavailable(
     found: ServerInspection, changed: dict[str, Any], is_by_position: bool, unavailable: set[str]
 ) -> None:
-    assert set(managed.find_unavailable_features(found, STATUS | changed, is_by_position=is_by_position)) == unavailable
+    assert (
+        set(site_rules.find_unavailable_features(found, STATUS | changed, is_by_position=is_by_position)) == unavailable
+    )
 
 
 def test_binlog_format_is_still_advised_without_undo() -> None:
     found = replace(MANAGED, checks=[SettingCheckResult(name="binlog_format", value="MIXED", verdict=VERDICT_WARNING)])
-    unavailable = managed.find_unavailable_features(found, STATUS, is_by_position=True)
+    unavailable = site_rules.find_unavailable_features(found, STATUS, is_by_position=True)
     listed = server_rules.list_unmet_source_requirements(found, ROW, STATUS, unavailable)
-    (left,) = managed.omit_unavailable(listed, unavailable)
+    (left,) = site_rules.omit_unavailable(listed, unavailable)
     assert (left.feature, left.is_only_recommendation) == (CheckedFeature.RELAY, True)
 
 
 def test_fixes_need_neither_my_cnf_nor_unlogged_statements() -> None:
     listed = server_rules.list_unmet_source_requirements(MANAGED, ROW, STATUS | {"semi_sync": True})
     assert collect_server_fixes(MANAGED, listed).my_cnf
-    allowed = list(managed.omit_forbidden_fixes(listed))
+    allowed = list(site_rules.omit_forbidden_fixes(listed))
     fixes = collect_server_fixes(MANAGED, allowed)
     assert not (fixes.my_cnf or fixes.statements)
     assert all(each.action for each in allowed)

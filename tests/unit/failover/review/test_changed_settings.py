@@ -4,7 +4,7 @@ from dataclasses import replace
 from typing import Any, cast
 
 from kingbus.base.api_types import ReviewData
-from kingbus.failover.review.settings import FormerSource, choose_baseline, compare_with_baseline
+from kingbus.failover.review.runner import FormerSource, choose_baseline, compare_with_baseline
 from kingbus.mysql.servers.behaviour.differences import hide_secrets
 from kingbus.mysql.servers.behaviour.reading import Behaviour
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kingbus.failover.verify.create_table import parse_create_table
 from kingbus.failover.verify.objects import judge_object
+from kingbus.failover.verify.table_rules import parse_create_table
 
 
 @pytest.mark.parametrize(

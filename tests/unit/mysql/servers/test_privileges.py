@@ -4,9 +4,7 @@ import pytest
 
 from kingbus.base.errors import KingbusError
 from kingbus.cli.doctor.replica_servers import REQUIRED_PRIVILEGES
-from kingbus.failover.rejoin import rights as rejoin
-from kingbus.failover.seed import rights as seed
-from kingbus.failover.shared import rights as promotion
+from kingbus.failover.shared import rights
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.privileges import (
     GLOBAL_PRIVILEGE_LEVEL,
@@ -35,12 +33,12 @@ LISTS = {
     "Checking replicas": (REQUIRED_PRIVILEGES, WORKER_STATUS_PRIVILEGES),
 }
 FAILOVER = {
-    "end sessions that block read-only": promotion.KILL_SESSIONS_PRIVILEGES,
-    "move scheduled events": promotion.MOVE_EVENTS_PRIVILEGES,
-    "install the semi-sync plugin": promotion.INSTALL_PLUGIN_PRIVILEGES,
+    "end sessions that block read-only": rights.KILL_SESSIONS_PRIVILEGES,
+    "move scheduled events": rights.MOVE_EVENTS_PRIVILEGES,
+    "install the semi-sync plugin": rights.INSTALL_PLUGIN_PRIVILEGES,
     "see group members and workers' errors": GROUP_MEMBERS_PRIVILEGES + WORKER_STATUS_PRIVILEGES,
-    "rejoin": rejoin.REQUIRED_PRIVILEGES,
-    "rewind": rejoin.REWIND_PRIVILEGES,
+    "rejoin": rights.REQUIRED_REJOIN_PRIVILEGES,
+    "rewind": rights.REWIND_PRIVILEGES,
 }
 """The rows of the promotion's table after the first, whose privileges they do not repeat."""
 
@@ -79,9 +77,9 @@ def test_the_manual_lists_the_declared_privileges(heading: str) -> None:
 
 def test_the_manual_lists_the_privileges_of_promotion_and_rejoin() -> None:
     shown = {need for needs in FAILOVER.values() for need in needs}
-    assert shown >= {*promotion.OPTIONAL_PROMOTION_PRIVILEGES, *rejoin.OPTIONAL_REJOIN_PRIVILEGES}
+    assert shown >= {*rights.OPTIONAL_PROMOTION_PRIVILEGES, *rights.OPTIONAL_REJOIN_PRIVILEGES}
     dialects = SERVERS["MySQL 8 and 9"], SERVERS["MariaDB"]
-    always = {each: listed(list(promotion.REQUIRED_PROMOTION_PRIVILEGES), each) for each in dialects}
+    always = {each: listed(list(rights.REQUIRED_PROMOTION_PRIVILEGES), each) for each in dialects}
     wanted = f"| promote | {' | '.join(always.values())} |\n"
     for purpose, needs in FAILOVER.items():
         cells = [
@@ -96,12 +94,12 @@ def test_the_manual_lists_the_privileges_of_promotion_and_rejoin() -> None:
 @pytest.mark.parametrize("server", ["MySQL 8 and 9", "MariaDB"])
 def test_guard_account_is_granted_all_privileges_that_its_procedures_need(server: str) -> None:
     needs = (
-        promotion.REQUIRED_PROMOTION_PRIVILEGES
-        + promotion.OPTIONAL_PROMOTION_PRIVILEGES
-        + rejoin.REQUIRED_PRIVILEGES
-        + rejoin.OPTIONAL_REJOIN_PRIVILEGES
+        rights.REQUIRED_PROMOTION_PRIVILEGES
+        + rights.OPTIONAL_PROMOTION_PRIVILEGES
+        + rights.REQUIRED_REJOIN_PRIVILEGES
+        + rights.OPTIONAL_REJOIN_PRIVILEGES
     )
-    needs += seed.REQUIRED_SEED_PRIVILEGES + seed.OPTIONAL_SEED_PRIVILEGES
+    needs += rights.REQUIRED_SEED_PRIVILEGES + rights.OPTIONAL_SEED_PRIVILEGES
     (granted,) = format_grant_clauses(
         tuple(each for each in needs if each.privilege_level == GLOBAL_PRIVILEGE_LEVEL), SERVERS[server]
     )
@@ -173,10 +171,10 @@ def test_a_refusal_suggests_granting_only_the_missing_privileges() -> None:
     lines = ["GRANT RELOAD, SUPER ON *.* TO `a`@`%`", "GRANT `r`@`%` TO `a`@`%`"]
     lines.append("GRANT ALL PRIVILEGES ON `shop`.* TO `a`@`%`")
     grants, dialect = Grants(lines=lines, account="a@%"), SERVERS["MySQL 8 and 9"]
-    assert grants.has_required_privileges(promotion.REQUIRED_PROMOTION_PRIVILEGES, dialect)
+    assert grants.has_required_privileges(rights.REQUIRED_PROMOTION_PRIVILEGES, dialect)
     with pytest.raises(KingbusError, match="at db that are needed to install the semi-sync plugin") as refusal:
         grants.require_privileges(
-            promotion.REQUIRED_PROMOTION_PRIVILEGES + promotion.INSTALL_PLUGIN_PRIVILEGES,
+            rights.REQUIRED_PROMOTION_PRIVILEGES + rights.INSTALL_PLUGIN_PRIVILEGES,
             dialect,
             address="db",
             error=KingbusError,

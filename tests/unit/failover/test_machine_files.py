@@ -5,9 +5,9 @@ from pathlib import Path
 import pytest
 
 from kingbus.failover.guard.start_watch import StartWatch, find_root
-from kingbus.failover.machine_files.survey import find_start_faults
+from kingbus.failover.machine_files import find_start_faults
 from kingbus.mysql.servers.start_faults import StartFaults
-from kingbus.setup.install.database_warnings import list_warnings
+from kingbus.setup.install.checks import list_database_warnings
 from kingbus.setup.install.services import GUARD_DATA
 from tests.support.unit_files import UNITS, add_node_unit, enable_service, link, order_node_before, put
 
@@ -41,7 +41,7 @@ def faults(root: Path, address: str = SERVER) -> StartFaults | None:
 )
 def test_the_usual_units_and_other_programs_cause_no_warning(root: Path, unit: str, command: str) -> None:
     enable_service(root, unit, command)
-    assert list(list_warnings(root, [SERVER])) == []
+    assert list(list_database_warnings(root, [SERVER])) == []
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,7 @@ def test_an_alias_or_the_databases_own_order_is_enough(root: Path) -> None:
     enable_service(root, "shop.service", "/usr/sbin/mysqld")
     put(root, f"{UNITS}/shop.service.d/order.conf", "[Unit]\nAfter=kingbus.service\n")
     put(root, f"{UNITS}/unused.service", "[Service]\nExecStart=/usr/sbin/mysqld\n")
-    assert list(list_warnings(root, [SERVER])) == []
+    assert list(list_database_warnings(root, [SERVER])) == []
 
 
 def test_a_running_instance_of_a_template_is_found_by_its_port(root: Path) -> None:
@@ -109,8 +109,8 @@ def test_the_command_line_and_persisted_values_overrule_the_files(root: Path) ->
     watch.survey_if_due([SERVER])
     assert StartFaults.find_in(watch.add_to({}, SERVER, persists_read_only=False)).writable_file == "/etc/own.cnf"
     assert StartFaults.find_in(watch.add_to({}, SERVER, persists_read_only=True)) == StartFaults()
-    assert list(list_warnings(root, [])) == []
-    (warning,) = list_warnings(root, [SERVER])
+    assert list(list_database_warnings(root, [])) == []
+    (warning,) = list_database_warnings(root, [SERVER])
     assert "read_only = ON at the end of /etc/own.cnf" in warning
     put(root, f"{UNITS}/mysql.service.d/more.conf", "[Service]\nEnvironmentFile=-/etc/default/mysql\n")
     put(root, "etc/default/mysql", 'MORE="--read-only"\n')
