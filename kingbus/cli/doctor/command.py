@@ -32,6 +32,7 @@ from kingbus.cli import features
 from kingbus.cli.command_line import ServerExamination
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.operator_login import TargetPasswordFileOption, build_operator_account, iter_recorded_servers
 from kingbus.cli.common.option_values import password, reject_password_in_user_name
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
@@ -41,7 +42,6 @@ from kingbus.cli.common.options import (
     TokenFileOption,
 )
 from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_json
-from kingbus.cli.source.logins import TargetPasswordFileOption, build_operator_account, iter_recorded_servers
 from kingbus.cli.status import (
     connection_options,
     fetch_cluster_health_report,

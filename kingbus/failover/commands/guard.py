@@ -19,10 +19,7 @@ from kingbus.base.inputs.values import parse_comma_separated_list
 from kingbus.base.texts import add_channel_option_to_commands
 from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.option_values import parse_duration_option
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
-from kingbus.cli.common.output import print_prose
-from kingbus.cli.source.logins import (
+from kingbus.cli.common.operator_login import (
     AdminUserOption,
     RelayListenersOption,
     ReplicaUserOption,
@@ -34,6 +31,9 @@ from kingbus.cli.source.logins import (
     read_replica_user_credentials,
     run_hook,
 )
+from kingbus.cli.common.option_values import parse_duration_option
+from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
+from kingbus.cli.common.output import print_prose
 from kingbus.failover.commands.failover import DEFAULT_PROMOTE_WAIT_SECONDS
 
 _GARBAGE_COLLECTION_THRESHOLD = 700

@@ -10,6 +10,7 @@ import typer
 from kingbus.admin.api.client import AdminApiError
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.operator_login import parse_address_option, spell_as_recorded
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
@@ -18,7 +19,6 @@ from kingbus.cli.common.options import (
     TokenFileOption,
 )
 from kingbus.cli.common.output import print_prose, print_stdout, show_json, show_table
-from kingbus.cli.source.logins import parse_address_option, spell_as_recorded
 
 _INSTANCE_TABLE_COLUMNS = {
     "address": "INSTANCE",

@@ -11,9 +11,7 @@ import typer
 
 from kingbus.base.texts import format_count_with_noun, format_proxy_advice
 from kingbus.cli.common.any_member import ClusterConnection
-from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
-from kingbus.cli.common.output import print_stderr, print_stdout
-from kingbus.cli.source.logins import (
+from kingbus.cli.common.operator_login import (
     AdminUserOption,
     RelayListenersOption,
     ReplicaUserOption,
@@ -24,6 +22,8 @@ from kingbus.cli.source.logins import (
     show_notes,
     spell_as_recorded,
 )
+from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
+from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.failover.commands.roles import NonSourceServerArgument, working
 
 if TYPE_CHECKING:

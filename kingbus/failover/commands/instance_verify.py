@@ -10,6 +10,13 @@ import typer
 from kingbus.base.texts import escape_and_truncate
 from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.errors import UsageError, as_usage_error
+from kingbus.cli.common.operator_login import (
+    AdminUserOption,
+    TargetPasswordFileOption,
+    build_operator_account,
+    parse_address_option,
+    spell_as_recorded,
+)
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
@@ -20,13 +27,6 @@ from kingbus.cli.common.options import (
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json
 from kingbus.cli.common.progress_bar import show_progress_bar
-from kingbus.cli.source.logins import (
-    AdminUserOption,
-    TargetPasswordFileOption,
-    build_operator_account,
-    parse_address_option,
-    spell_as_recorded,
-)
 from kingbus.failover.commands.roles import working
 
 if TYPE_CHECKING:

@@ -12,16 +12,7 @@ from kingbus.base.inputs.values import parse_choice
 from kingbus.base.texts import add_channel_option_to_commands
 from kingbus.cli.common.any_member import ClusterConnection, LazyClusterConnection
 from kingbus.cli.common.errors import UsageError, as_usage_error
-from kingbus.cli.common.options import (
-    DEFAULT_ADMIN_URL,
-    AdminUrlOption,
-    ChannelOption,
-    LazyAdminUrlOption,
-    TokenFileOption,
-)
-from kingbus.cli.common.outcomes import ExitCode
-from kingbus.cli.common.output import print_stderr, print_stdout
-from kingbus.cli.source.logins import (
+from kingbus.cli.common.operator_login import (
     AdminUserOption,
     RelayListenersOption,
     ReplicaUserOption,
@@ -35,6 +26,15 @@ from kingbus.cli.source.logins import (
     show_notes,
     spell_as_recorded,
 )
+from kingbus.cli.common.options import (
+    DEFAULT_ADMIN_URL,
+    AdminUrlOption,
+    ChannelOption,
+    LazyAdminUrlOption,
+    TokenFileOption,
+)
+from kingbus.cli.common.outcomes import ExitCode
+from kingbus.cli.common.output import print_stderr, print_stdout
 
 _PASSWORD_CHECK_SECONDS = 2.0
 """How long a silent source or node may hold up the emergency exit before it begins."""

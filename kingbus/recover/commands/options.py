@@ -15,10 +15,10 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.texts import format_count_with_noun
 from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.operator_login import build_operator_account
 from kingbus.cli.common.option_values import parse_time_option
 from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT
-from kingbus.cli.source.logins import build_operator_account
 from kingbus.recover.commands.selection import (
     build_binlog_search_conditions,
     format_selection_summary,

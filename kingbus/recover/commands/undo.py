@@ -15,6 +15,7 @@ from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.gtid_features import require_gtids
+from kingbus.cli.common.operator_login import build_operator_account, iter_recorded_servers
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
@@ -28,7 +29,6 @@ from kingbus.cli.common.output import print_stderr, print_stdout, show_json, sho
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT
 from kingbus.cli.common.trust import current_https_options
-from kingbus.cli.source.logins import build_operator_account, iter_recorded_servers
 from kingbus.recover.commands.options import (
     AcceptInexactOption,
     format_exactness_verdict,

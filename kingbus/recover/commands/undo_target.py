@@ -4,8 +4,8 @@ from typing import TYPE_CHECKING
 
 from kingbus.base.errors import KingbusError
 from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.operator_login import parse_address_option
 from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
-from kingbus.cli.source.logins import parse_address_option
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient

@@ -10,17 +10,17 @@ import typer
 from kingbus.base.errors import KingbusError
 from kingbus.base.files import path_exists
 from kingbus.base.texts import quote_shell_word
-from kingbus.cli.common.options import TokenFileOption
-from kingbus.cli.common.outcomes import ExitCode, ask
-from kingbus.cli.common.output import print_stdout
-from kingbus.cli.common.trust import read_ca_certificates
-from kingbus.cli.source.logins import (
+from kingbus.cli.common.operator_login import (
     AdminUserOption,
     TargetPasswordFileOption,
     build_operator_account,
     parse_address_option,
     show_notes,
 )
+from kingbus.cli.common.options import TokenFileOption
+from kingbus.cli.common.outcomes import ExitCode, ask
+from kingbus.cli.common.output import print_stdout
+from kingbus.cli.common.trust import read_ca_certificates
 from kingbus.setup.commands import connection
 from kingbus.setup.commands.hosts import parse_until
 

@@ -11,15 +11,15 @@ from kingbus.base.inputs.logins import AWS_IAM_LOGIN
 from kingbus.base.inputs.units import format_size, parse_size
 from kingbus.base.net import resolver
 from kingbus.cli.common.errors import UsageError, as_usage_error
-from kingbus.cli.common.option_values import parse_login_option
-from kingbus.cli.common.output import print_stdout
-from kingbus.cli.common.trust import read_ca_certificates
-from kingbus.cli.source.logins import (
+from kingbus.cli.common.operator_login import (
     AdminUserOption,
     TargetPasswordFileOption,
     build_operator_account,
     parse_address_option,
 )
+from kingbus.cli.common.option_values import parse_login_option
+from kingbus.cli.common.output import print_stdout
+from kingbus.cli.common.trust import read_ca_certificates
 from kingbus.cli.source.options import AwsRegionOption, LoginOption, check_aws_region_option
 from kingbus.setup.commands.connection import DEFAULT_FOLDER, format_apply_command, format_install_command
 from kingbus.setup.commands.hosts import check_host, parse_proxy_bind, parse_until

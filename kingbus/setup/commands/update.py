@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.options import TokenFileOption
-from kingbus.cli.common.output import print_stdout
-from kingbus.cli.common.trust import read_ca_certificates
-from kingbus.cli.source.logins import (
+from kingbus.cli.common.operator_login import (
     AdminUserOption,
     TargetPasswordFileOption,
     build_operator_account,
     parse_address_option,
 )
+from kingbus.cli.common.options import TokenFileOption
+from kingbus.cli.common.output import print_stdout
+from kingbus.cli.common.trust import read_ca_certificates
 from kingbus.setup.commands import connection
 from kingbus.setup.commands.hosts import check_host, parse_proxy_bind, parse_until
 
