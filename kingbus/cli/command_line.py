@@ -97,8 +97,9 @@ class CommandLine(Group):
 
 
 def _add_node_commands(line: Group) -> None:
-    for name in ("run", "join", "leave", "status"):
-        line.add(f"kingbus.cli.{name}", name)
+    line.add("kingbus.cli.run", "run")
+    line.add("kingbus.cli.join", "join leave")
+    line.add("kingbus.cli.status", "status")
     line.add("kingbus.cli.doctor.command", "doctor")
     line.add("kingbus.cli.login", "login logout")
     line.add("kingbus.cli.events", "audit events")
@@ -127,9 +128,8 @@ def _add_cluster_commands(line: Group) -> None:
     config.list_in_help({"Check or apply a configuration": "check reload"})
 
     cluster = line.add_group("cluster", "Compare the nodes' data, or see which node can be stopped.")
-    cluster.add("kingbus.cli.cluster.commands", "scrub")
-    cluster.add("kingbus.cli.cluster.upgrade_check", "upgrade-check")
-    cluster.add("kingbus.cli.cluster.await_stop", "await-stop")
+    cluster.add("kingbus.cli.cluster.scrub", "scrub")
+    cluster.add("kingbus.cli.cluster.stopping", "upgrade-check await-stop")
     cluster.list_in_help({"Check all nodes": "scrub upgrade-check", "Stop nodes in turn": "await-stop"})
 
     member = line.add_group("member", "List, add, replace or remove the members of the cluster.")
@@ -142,7 +142,7 @@ def _add_cluster_commands(line: Group) -> None:
     token.list_in_help({"Let nodes join": "create list revoke"})
 
     key = line.add_group("key", "Rotate the cluster key, which encrypts the stored passwords.")
-    key.add("kingbus.cli.key", "rotate:rotate_key")
+    key.add("kingbus.cli.ca", "rotate:rotate_key")
     key.list_in_help({"Renew the key": "rotate"})
 
     channel = line.add_group("channel", "Channels, each with its own source and binlog files.")

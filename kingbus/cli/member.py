@@ -12,10 +12,9 @@ from kingbus.admin.health.shrinking import ShrinkRefusedError, plan_shrinking
 from kingbus.base.api_types import AddMember, MemberData, ReplaceMember, UpdateMember
 from kingbus.base.texts import format_shell_arguments
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.dependent_replicas import list_steps_for_replicas
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.output import print_stdout, report_change, show_json, show_table
-from kingbus.cli.common.work_left import START_LISTENER_COMMAND, print_remaining_steps
+from kingbus.cli.common.work_left import START_LISTENER_COMMAND, list_steps_for_replicas, print_remaining_steps
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient

@@ -15,10 +15,11 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.logins import AWS_IAM_LOGIN
 from kingbus.base.texts import format_shell_arguments
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError, as_usage_error
+from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import (
     create_private_file,
     parse_login_option,
+    parse_table_patterns,
     password,
     reject_password_in_user_name,
 )
@@ -191,11 +192,8 @@ def _add_tables_and_queries_as(
     """Add the --tables filter and the --queries-as account to the admin API request that creates or changes a user. An
     empty value raises UsageError, so that an unset shell variable cannot silently remove a restriction.
     """
-    from kingbus.base.inputs.table_patterns import TablePatterns
-
     if tables:
-        with as_usage_error("--tables"):
-            body["tables"] = list(TablePatterns.parse(",".join(tables)).texts)
+        body["tables"] = parse_table_patterns("--tables", tables)
     if account is not None:
         if not account:
             raise UsageError("--queries-as must name an account at the source")

@@ -4,8 +4,6 @@ progress, and summarizes the result.
 
 import fcntl
 import os
-import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,7 +11,7 @@ from typing import Any
 from uuid import UUID
 
 from kingbus.admin.api.schema import time_text
-from kingbus.archive.commands.restore import PROGRESS_LINE_INTERVAL_SECONDS, copy_config_with_archive_location
+from kingbus.archive.commands.restore import copy_config_with_archive_location
 from kingbus.archive.commands.verify import open_archive_store
 from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
 from kingbus.archive.imports.files import ImportRefusedError, find_binlog_files
@@ -31,7 +29,7 @@ from kingbus.base.inputs.archive_locations import LOCATION_FORMS
 from kingbus.base.pb.command_pb2 import ReceiverSession
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.output import print_stderr
-from kingbus.cli.common.progress_bar import show_progress_bar
+from kingbus.cli.common.progress_bar import make_line_timer, show_progress_bar
 from kingbus.cli.config.file import load_config_or_print_problems
 from kingbus.daemon.config import ArchiveSection, Config
 from kingbus.daemon.startup.options import options_of
@@ -160,15 +158,14 @@ def _show_file_progress(what: str, total: int) -> Iterator[Callable[[str], None]
     """Show progress as a bar on a terminal, and otherwise as periodic lines. Yields the function to call at the start
     of each file.
     """
-    done, reported_at = 0, time.monotonic()
+    done, is_line_due = 0, make_line_timer()
     with show_progress_bar(what, total=total, counts_bytes=False) as update:
 
         def begin(name: str) -> None:
-            nonlocal done, reported_at
+            nonlocal done
             update(completed=done, description=f"{what} {name}")
             done += 1
-            if not sys.stderr.isatty() and time.monotonic() - reported_at >= PROGRESS_LINE_INTERVAL_SECONDS:
-                reported_at = time.monotonic()
+            if is_line_due():
                 print_stderr(f"{what} {name}, file {done} of {total}")
 
         yield begin

@@ -2,25 +2,19 @@
 progress, and lists the operator's next steps.
 """
 
-import sys
-import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from pydantic import ValidationError
 
 from kingbus.base.errors import ConfigError
 from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.output import print_stderr
-from kingbus.cli.common.progress_bar import show_progress_bar
+from kingbus.cli.common.progress_bar import make_line_timer, show_progress_bar
 from kingbus.cli.config.file import load_config_or_print_problems
 from kingbus.cli.storage import next_steps
 from kingbus.daemon.config import ArchiveSection, Config, installed
-
-PROGRESS_LINE_INTERVAL_SECONDS: Final = 10.0
-"""The time between progress lines if there is no terminal."""
 
 
 def restore_archive_to_data_dir(
@@ -45,10 +39,14 @@ def restore_archive_to_data_dir(
         options, first=first_file, last=last_file, takes_over=takes_over, report=print_stderr
     )
     plan = found.plan
+    done, is_line_due = 0, make_line_timer()
     try:
-        with _show_restore_progress(plan.total_bytes) as advance:
+        with show_progress_bar(total=plan.total_bytes) as update:
             for count in found.write_steps:
-                advance(count)
+                update(advance=count)
+                done += count
+                if is_line_due():
+                    print_stderr(f"restored {done >> 20} of {plan.total_bytes >> 20} MiB")
     except KeyboardInterrupt:
         print_stderr("interrupted: repeat the command before you start the node")
         raise
@@ -135,22 +133,3 @@ def _source_mismatch_instructions(config: Config, last_source: str) -> Iterator[
             f"the archive ends with the source {last_source}, which the configuration does not "
             "name: put the present source there before the start"
         )
-
-
-@contextmanager
-def _show_restore_progress(total: int) -> Iterator[Callable[[int], None]]:
-    """Yield a function that reports progress: as a bar on a terminal, else as periodic lines."""
-    if sys.stderr.isatty():
-        with show_progress_bar(total=total) as update:
-            yield lambda count: update(advance=count)
-        return
-    done, reported_at = 0, time.monotonic()
-
-    def advance(count: int) -> None:
-        nonlocal done, reported_at
-        done += count
-        if time.monotonic() - reported_at >= PROGRESS_LINE_INTERVAL_SECONDS:
-            reported_at = time.monotonic()
-            print_stderr(f"restored {done >> 20} of {total >> 20} MiB")
-
-    yield advance

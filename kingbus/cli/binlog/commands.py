@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kingbus.base.api_types import PurgeBinlogs
-from kingbus.cli.binlog.event_rows import decode_rows, show_rows
+from kingbus.cli.binlog.event_rows import add_rows, format_decoded_rows
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
@@ -25,6 +25,7 @@ from kingbus.cli.common.output import (
     format_channel_suffix,
     print_prose,
     print_stderr,
+    print_stdout,
     report_change,
     show_binlog_files,
     show_json,
@@ -210,22 +211,10 @@ def events(
     elif rows:
         for event in found:
             print_prose("  ".join(str(event[field]) for field in _EVENT_COLUMNS).rstrip())
-            show_rows(event)
+            print_stdout(*(f"    {line}" for line in format_decoded_rows(event)))
     else:
         show_table(found, _EVENT_COLUMNS)
     if following:
         print_stderr(
             f"kingbus: stopped after {limit} events; raise --limit, or go on with --from {following[0]['position']}"
         )
-
-
-def add_rows(api: AdminClient, channel: str, file: str, events: list[dict[str, Any]]) -> None:
-    """For `kingbus binlog events --rows`, download the listed events from the node, decode their changed rows, and
-    store the rows in each event's dict under the key `rows`.
-    """
-    from kingbus.cli.binlog.file_sources import RunningNodeBinlogFiles
-
-    node = RunningNodeBinlogFiles(api, channel)
-    decode_rows(
-        events, lambda offset, size: node.read_file_range(file, offset, size), gaps=node.fetch_unstored_ranges(file)
-    )

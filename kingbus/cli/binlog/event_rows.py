@@ -1,11 +1,15 @@
 """Decodes and prints row events, for `kingbus binlog events --rows`."""
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 
 from kingbus.base.inputs.units import format_size
-from kingbus.cli.common.output import print_stdout
 from kingbus.mysql.protocol.versions import parse_server_version
+
+if TYPE_CHECKING:
+    from kingbus.admin.api.client import AdminClient
+
 
 READ_BUFFER_BYTES: Final = 1 << 20
 DECODED_EVENT_BYTES_MAX: Final = 16 << 20
@@ -14,6 +18,16 @@ FORMAT_DESCRIPTION_BYTES_MAX: Final = 1 << 10
 
 BinlogReadFunction = Callable[[int, int], bytes]
 """A function that reads from a binlog file, given an offset and a maximum number of bytes."""
+
+
+def add_rows(api: AdminClient, channel: str, file: str, events: list[dict[str, Any]]) -> None:
+    """For `kingbus binlog events --rows`, download the listed events from the node, decode their changed rows, and
+    store the rows in each event's dict under the key `rows`.
+    """
+    from kingbus.cli.binlog.file_sources import RunningNodeBinlogFiles
+
+    node = RunningNodeBinlogFiles(api, channel)
+    decode_rows(events, partial(node.read_file_range, file), gaps=node.fetch_unstored_ranges(file))
 
 
 def decode_rows(events: Sequence[dict[str, Any]], read: BinlogReadFunction, *, gaps: Sequence[Sequence[int]]) -> None:
@@ -78,12 +92,6 @@ class _BinlogReadBuffer:
                     break
                 self._data += more
         return self._data[at : at + size]
-
-
-def show_rows(event: dict[str, Any]) -> None:
-    """Print the decoded rows of a binlog row event, one indented line per row."""
-    for line in format_decoded_rows(event):
-        print_stdout(f"    {line}")
 
 
 def format_decoded_rows(event: dict[str, Any]) -> Iterator[str]:

@@ -1,3 +1,3 @@
-"""Implements `kingbus cluster`: `scrub` compares the data of all nodes, `upgrade-check` shows which nodes can be
-stopped safely, and `await_stop` waits until one can.
+"""Implements `kingbus cluster`: `scrub` compares the data of all nodes, and `stopping` shows which nodes can be stopped
+safely, or waits until one can.
 """

@@ -1,19 +1,17 @@
 """Holds the code that the `kingbus` commands share: options, output, and the connection to a node.
 | module | contains |
 |---|---|
-| `options`, `option_values`, `server_url` | the shared options, and the parsers of their values |
+| `options`, `option_values` | the shared options, and the parsers of their values |
 | `errors`, `output`, `progress_bar` | usage errors, tables, JSON output and progress bars |
 | `outcomes` | the exit codes, and the question before a step |
-| `gtid_features` | the refusal of a command that needs GTIDs |
 | `help_sections` | the grouping of commands and options in `--help` |
-| `work_left` | the follow-up steps that a command prints for the operator |
-| `dependent_replicas` | those steps for the replicas of a removed member |
+| `work_left` | the follow-up steps that a command prints for the operator, also for a removed member's replicas |
 | `descriptions` | readable status fields of a source and a listener |
-| `connection`, `member_client` | admin API clients, which can fall back to another member |
+| `connection`, `member_client` | admin API clients, which can fall back to another member, and the check for GTIDs |
 | `any_member` | a connection for long-running commands that switches members even with --admin |
 | `place_search` | the repetition of a request while a relay without GTIDs looks for its place |
 | `logins`, `trust` | the stored logins, and how a node's certificate is verified |
 | `machine_login` | root's login on a node's machine |
-| `password_prompt` | the question for the password of --as |
+| `operator_login`, `password_prompt`, `target_tls` | the login of --as, the question for its password, and its TLS |
 | `cluster_identity` | the check that a node belongs to the expected cluster |
 """

@@ -1,4 +1,7 @@
-"""Builds a client of the admin API from a command's options and the stored logins."""
+"""Builds a client of the admin API from a command's options and the stored logins.
+
+`require_gtids` refuses a command that needs GTIDs at a relay without them, before the command does anything else.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -7,6 +10,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
+from kingbus.base.errors import KingbusError
+from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
 from kingbus.base.inputs.values import quote_unless_password
 from kingbus.base.net import resolver
 from kingbus.base.texts import quote_shell_word
@@ -20,6 +25,7 @@ from kingbus.cli.common.trust import build_admin_tls_settings, current_https_opt
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
     from kingbus.cli.common.machine_login import MachineLogin
+
 
 _DEFAULT_URL_HINT = "check that the node is running; if it has another admin-url, use --admin or `kingbus login`"
 _GREETING_SECONDS_MAX = 3.0
@@ -183,3 +189,10 @@ def is_http_url(text: str) -> bool:
         return parts.scheme in {"http", "https"} and bool(parts.hostname) and parts.port != 0
     except ValueError:  # `urlsplit` raises ValueError if the port is invalid.
         return False
+
+
+def require_gtids(api: AdminClient, channel: str, feature: str, *, instead: str = "") -> None:
+    """Raise KingbusError if the channel pulls by file and position. `instead` says what works without GTIDs."""
+    if api.get_binlog_server_nodes(channel=channel).get("by_position"):
+        hint = "; ".join(filter(None, [instead, SWITCH_GTIDS_ON_HINT]))
+        raise KingbusError(describe_need_for_gtids(feature), hint=hint)

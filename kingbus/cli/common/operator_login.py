@@ -1,29 +1,21 @@
-"""Shared options and helpers for the commands that log in directly to MySQL servers with an administrative account
-(--as USER), such as `kingbus source rejoin`.
+"""The options and the account of the commands that log in directly to MySQL servers with an administrative account
+(--as USER), such as `kingbus doctor` and `kingbus source rejoin`.
 """
 
-import os
-import signal
 import sys
-import threading
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kingbus.base.errors import KingbusError
-from kingbus.base.texts import add_channel_option_to_commands
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import password, reject_password_in_user_name
-from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.target_tls import build_database_login_tls_policy
 
 if TYPE_CHECKING:
     from kingbus.base.inputs.addresses import Address
-    from kingbus.base.security.secrets import Secret
     from kingbus.mysql.servers.server import OperatorAccount
 
 AdminUserOption = Annotated[str, typer.Option("--as", metavar="USER", help="Log in to the servers as this user.")]
@@ -31,30 +23,6 @@ TargetPasswordFileOption = Annotated[
     Path | None,
     typer.Option(
         "--target-password-file", help="File with the password of the --as user (or KINGBUS_TARGET_PASSWORD)."
-    ),
-]
-ReplicaUserOption = Annotated[
-    str,
-    typer.Option(
-        "--replica-user",
-        metavar="USER",
-        help="The relay user that the server replicates as, with the password in "
-        "KINGBUS_SERVER_PASSWORD (default: create a new user, which requires the role admin).",
-    ),
-]
-RelayListenersOption = Annotated[
-    list[str] | None,
-    typer.Option(
-        "--listener",
-        metavar="HOST:PORT",
-        help="Address at which the database servers reach the relay, such as a load balancer (default: any member; "
-        "MariaDB and MySQL before 8.0.23 then need a guard to switch members).",
-    ),
-]
-SaveToDirectoryOption = Annotated[
-    Path,
-    typer.Option(
-        "--save-to", metavar="DIR", help="Directory in which to save the transactions that only a former source has."
     ),
 ]
 
@@ -104,66 +72,8 @@ def iter_recorded_servers(admin: str, token_file: Path | None, channel: str | No
         yield from filter(None, dict.fromkeys([source["current_addr"] or source["mysql_addr"], *others]))
 
 
-def read_replica_user_credentials(user: str) -> tuple[str, Secret] | None:
-    from kingbus.base.security.secrets import Secret
-
-    if not user:
-        return None
-    if (found := password(None, "KINGBUS_SERVER_PASSWORD")) is None:
-        raise UsageError("--replica-user needs its password in KINGBUS_SERVER_PASSWORD")
-    reject_password_in_user_name("--replica-user", user, found)
-    return user, Secret(found)
-
-
 def parse_address_option(option: str, text: str) -> Address:
     from kingbus.base.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address
 
     with as_usage_error(f"{option}:"):
         return Address.parse_user_input(text, port=DEFAULT_LISTENER_PORT if option == "--listener" else SOURCE_PORT)
-
-
-def spell_as_recorded(server: str, admin: str, token_file: Path | None, channel: str) -> str:
-    """Return the cluster's spelling of a server that was typed with capitals. An unknown one stays as it is."""
-    if server != server.lower():
-        with suppress(KingbusError):
-            address = str(parse_address_option("HOST:PORT", server))
-            with create_admin_client(admin, token_file) as api:
-                known = [each["address"] for each in api.get_instances(channel=channel, compare=False)]
-            if address not in known:
-                return next((each for each in known if each.lower() == address.lower()), server)
-    return server
-
-
-def show_notes(notes: Iterable[str], channel: str) -> None:
-    for note in notes:
-        print_stderr(f"kingbus: note: {add_channel_option_to_commands(note, channel)}")
-
-
-@contextmanager
-def interruptible() -> Iterator[None]:
-    """Turn SIGTERM into KeyboardInterrupt within the block, so that an interrupted failover or rejoin runs its cleanup
-    code, as after Ctrl-C. Does nothing outside the main thread.
-    """
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    before = signal.signal(signal.SIGTERM, signal.default_int_handler)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, before)
-
-
-def run_hook(command: str, address: str) -> int:
-    """Run an operator's shell command, such as --hook, and return its exit code.
-
-    The command gets the new source's `address` in NEW_SOURCE_HOST and NEW_SOURCE_PORT. Its output goes to standard
-    error, so that the output of `--json` stays parsable.
-    """
-    import subprocess
-
-    from kingbus.base.inputs.addresses import Address
-
-    new = Address.parse(address)
-    environment = {**os.environ, "NEW_SOURCE_HOST": new.host, "NEW_SOURCE_PORT": str(new.port)}
-    return subprocess.call(command, shell=True, env=environment, stdout=2)  # noqa: S602

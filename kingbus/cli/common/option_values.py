@@ -1,13 +1,16 @@
-"""Parses the values of options, and opens the files that they name."""
+"""Parses the values of options and arguments, such as a server's URL, and opens the files that they name."""
 
 import os
+import re
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import unquote, urlsplit
 
 import typer
 
+from kingbus.base.inputs.addresses import SOURCE_PORT, validate_host_name
 from kingbus.base.inputs.logins import (
     PASSWORD_IN_NAME_MESSAGE,
     PASSWORD_TOO_LONG_MESSAGE,
@@ -24,6 +27,9 @@ if TYPE_CHECKING:
     from datetime import datetime, tzinfo
 
     from kingbus.base.security.secrets import Secret
+
+
+SERVER_URL_FORMAT_TEXT = "mysql://USER@HOST:PORT or mariadb://USER@HOST:PORT"
 
 
 def _adapt_parser_for_typer(parse: Callable[[object], int]) -> Callable[[object], int]:
@@ -114,6 +120,14 @@ def parse_place_option(option: str, text: str) -> str:
         return str(Place.parse(text))
 
 
+def parse_table_patterns(option: str, given: list[str] | None) -> list[str]:
+    """Parse the table patterns of a repeatable option; return an empty list if it is not given. Raises UsageError."""
+    from kingbus.base.inputs.table_patterns import TablePatterns
+
+    with as_usage_error(option):
+        return list(TablePatterns.parse(",".join(given)).texts) if given else []
+
+
 def parse_duration_option(option: str, text: str) -> float:
     """Parse the duration given for an option, such as `--ttl 30d`, into seconds. Raises UsageError."""
     with as_usage_error(f"{option} {text}:"):
@@ -134,3 +148,28 @@ def create_private_file(path: Path) -> int:
         return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
     except OSError as error:
         raise UsageError(f"--to {path}: {error.strerror}") from error
+
+
+def parse_server_url(text: str, name: str, *, password: str) -> tuple[str, str, str]:
+    """Split a server URL into its scheme, user and `HOST:PORT`. Raises UsageError.
+
+    `name` is the option's name for messages. `password` says where to supply the password instead, in case the URL
+    contains one.
+    """
+    # Detect a password without urlsplit, which mistakes a password containing `/`, `#` or `?` for the port.
+    if ":" in re.sub(r"^\w+://", "", text.strip()).rpartition("@")[0]:
+        raise UsageError(
+            f"{name} takes no password: it would be visible in the list of processes", hint=f"use {password}"
+        )
+    try:
+        parts = urlsplit(text.strip())
+        host, port = parts.hostname, parts.port
+    except ValueError:
+        raise UsageError(f"{name} must be {SERVER_URL_FORMAT_TEXT}, with a port up to 65535") from None
+    with as_usage_error(f"{name}:"):
+        validate_host_name(host or "")
+    more = parts.path not in {"", "/"} or parts.query or parts.fragment
+    if parts.scheme not in {"mysql", "mariadb"} or not host or not parts.username or more:
+        raise UsageError(f"{name} must be {SERVER_URL_FORMAT_TEXT}")
+    shown = f"[{host}]" if ":" in host else host
+    return parts.scheme, unquote(parts.username), f"{shown}:{port or SOURCE_PORT}"

@@ -1,12 +1,16 @@
-"""Shows a progress bar for long-running commands."""
+"""Shows the progress of long-running commands: a bar on a terminal, otherwise regular lines."""
 
 import sys
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Final
 
 from kingbus.base.progress import ProgressBarUpdate
 from kingbus.base.texts import escape_to_one_line
+
+PROGRESS_LINE_INTERVAL_SECONDS: Final = 10.0
+"""The time between progress lines if there is no terminal."""
 
 
 @contextmanager
@@ -39,3 +43,17 @@ def show_progress_bar(
 
 def _ignore_progress_update(**_: object) -> None:
     """Ignore a progress update, because stderr is not a terminal."""
+
+
+def make_line_timer() -> Callable[[], bool]:
+    """Return a function that tells whether a line of progress is due. None is on a terminal, which has the bar."""
+    last, has_bar = time.monotonic(), sys.stderr.isatty()
+
+    def is_due() -> bool:
+        nonlocal last
+        if has_bar or time.monotonic() - last < PROGRESS_LINE_INTERVAL_SECONDS:
+            return False
+        last = time.monotonic()
+        return True
+
+    return is_due

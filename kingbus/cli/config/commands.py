@@ -37,7 +37,7 @@ def check(
     The command also reads the tokens, passwords, certificates and keys that a starting node would read. It warns if the
     disk is too small for reserve-data-size, or if the node would start a new cluster by itself.
     """
-    from kingbus.cli.config.checks import find_machine_specific_warnings
+    from kingbus.cli.config.file import find_machine_specific_warnings
     from kingbus.daemon.config.credentials import find_user_file_warnings, read_credentials
 
     found = load_config_or_print_problems(file, joins=join, as_start=True)

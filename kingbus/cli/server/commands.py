@@ -180,7 +180,7 @@ def check(
     The password is in --password-file or KINGBUS_SERVER_PASSWORD. Exits with 1 if reading from a member fails, a member
     is down, or the source refuses the account under which the user's queries are forwarded (--queries-as).
     """
-    from kingbus.cli.server.check import build_probe_login, probe_replica_ports_of_all_members, show_report
+    from kingbus.cli.server.probe import build_probe_login, probe_replica_ports_of_all_members, show_report
 
     seconds = parse_duration_option("--timeout", timeout)
     if not 0 < seconds <= CHECK_TIMEOUT_SECONDS_MAX:

@@ -11,10 +11,10 @@ from kingbus.base.inputs.logins import AWS_IAM_LOGIN, PASSWORD_LOGIN
 from kingbus.base.texts import format_count_with_noun
 from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.option_values import SERVER_URL_FORMAT_TEXT, parse_server_url
 from kingbus.cli.common.options import JsonOutputOption, PasswordFileOption
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_prose, print_stdout, show_json
-from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT, parse_server_url
 from kingbus.cli.source.options import (
     AwsRegionOption,
     LoginOption,

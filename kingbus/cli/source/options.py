@@ -10,10 +10,6 @@ from kingbus.base.inputs.values import SOURCE_REPLICATION_MODES, parse_choice
 from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import password
 
-OperatorPasswordFileOption = Annotated[
-    Path | None,
-    typer.Option("--target-password-file", help="File with the password for --as (or KINGBUS_TARGET_PASSWORD)."),
-]
 ReplicationModeOption = Annotated[
     str | None,
     typer.Option("--mode", help="How to replicate from the source: gtid, or position for a source without GTIDs."),

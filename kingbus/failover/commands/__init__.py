@@ -4,10 +4,11 @@
 |---|---|
 | `failover`, `give_up` | those of `kingbus source` with these names, and `candidates` |
 | `records` | `kingbus source maintenance`, `review`, `reseeded` and `clear-failures` |
-| `guard`, `guard_trust` | `kingbus source guard` |
+| `guard` | `kingbus source guard` |
 | `roles` | `kingbus source rejoin`, `fence`, `call-off` and `semi-sync` |
-| `instance`, `instance_setup`, `instance_verify` | `kingbus instance` |
+| `instance` | `kingbus instance` |
 | `readiness` | `kingbus doctor --as` |
+| `shared` | their common options and steps |
 """
 
 from pathlib import Path
@@ -45,9 +46,7 @@ def register(line: CommandLine) -> None:
     source.common_options["guard"] = "--as --target-password-file --candidate"
 
     instance = line.add_group("instance", "The database servers: list them, seed or add a replica.", before="server")
-    instance.add("kingbus.failover.commands.instance", "list:list_instances")
-    instance.add("kingbus.failover.commands.instance_setup", "add seed copy-accounts")
-    instance.add("kingbus.failover.commands.instance_verify", "verify")
+    instance.add("kingbus.failover.commands.instance", "list:list_instances add seed copy-accounts verify")
     instance.add("kingbus.failover.commands.instance", "set:set_instance remove")
     instance.list_in_help({"Inspect the servers": "list verify", "Add a replica": "seed add copy-accounts"})
     instance.list_in_help({"Change the record of a server": "set remove"})

@@ -14,14 +14,7 @@ from kingbus.base.texts import add_channel_option_to_commands, quote_shell_word,
 from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.operator_login import (
-    build_operator_account,
-    interruptible,
-    parse_address_option,
-    run_hook,
-    show_notes,
-    spell_as_recorded,
-)
+from kingbus.cli.common.operator_login import build_operator_account, parse_address_option
 from kingbus.cli.common.option_values import parse_duration_option, parse_place_option
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
@@ -32,7 +25,13 @@ from kingbus.cli.common.options import (
 )
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_json, show_table
-from kingbus.cli.source.options import OperatorPasswordFileOption
+from kingbus.failover.commands.shared import (
+    OperatorPasswordFileOption,
+    interruptible,
+    run_hook,
+    show_notes,
+    spell_as_recorded,
+)
 from kingbus.failover.shared.next_source import API_REQUEST_SECONDS_MAX, FailoverRequest
 from kingbus.relay.source.choice.codes import SourceDecisionCode
 

@@ -9,11 +9,9 @@ import typer
 
 from kingbus.base.gtid_texts import join_arguments
 from kingbus.base.texts import escape_and_truncate, format_shell_arguments, quote_shell_word
-from kingbus.cli.binlog.commands import add_rows
-from kingbus.cli.binlog.event_rows import format_decoded_rows
-from kingbus.cli.common.connection import create_admin_client
+from kingbus.cli.binlog.event_rows import add_rows, format_decoded_rows
+from kingbus.cli.common.connection import create_admin_client, require_gtids
 from kingbus.cli.common.errors import UsageError, as_usage_error
-from kingbus.cli.common.gtid_features import require_gtids
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
 from kingbus.cli.common.outcomes import ask
 from kingbus.cli.common.output import format_table_cell, print_stdout
@@ -105,10 +103,8 @@ def _print_lost_transactions(api: AdminClient, channel: str, gtids: str) -> None
         for line in _describe_transaction_changes(api, channel, each):
             print_stdout(f"    {escape_and_truncate(line, _LINE_CHARS_MAX)}")
     if len(found) > TRANSACTIONS_MAX:
-        print_stdout(
-            "and more transactions: "
-            f"kingbus binlog find --gtid {quote_shell_word(gtids)}{_format_channel_option(channel)}"
-        )
+        option = f" --channel {channel}" if channel else ""
+        print_stdout(f"and more transactions: kingbus binlog find --gtid {quote_shell_word(gtids)}{option}")
     if last["warning"]:
         print_stdout(
             "some transactions are not shown, because the relay has purged them or never stored "
@@ -150,7 +146,3 @@ def _describe_other_statement(events: Sequence[EventData], end: int) -> list[str
         for text in texts
         if text not in {"BEGIN", "COMMIT"}
     ]
-
-
-def _format_channel_option(channel: str) -> str:
-    return f" --channel {channel}" if channel else ""

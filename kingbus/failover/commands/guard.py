@@ -6,39 +6,47 @@ import gc
 import os
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
+from hashlib import sha256
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
-from kingbus.base.files import folder_exists
+from kingbus.base.errors import KingbusError
+from kingbus.base.files import folder_exists, path_exists, replace_file_atomically
 from kingbus.base.inputs.values import parse_comma_separated_list
+from kingbus.base.security.login_files import read_login_file
 from kingbus.base.texts import add_channel_option_to_commands
-from kingbus.cli.common.any_member import ClusterConnection
+from kingbus.cli.common import trust
+from kingbus.cli.common.any_member import MEMBER_REQUEST_SECONDS_MAX, ClusterConnection
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.operator_login import (
     AdminUserOption,
-    RelayListenersOption,
-    ReplicaUserOption,
-    SaveToDirectoryOption,
     TargetPasswordFileOption,
     build_operator_account,
-    interruptible,
     parse_address_option,
-    read_replica_user_credentials,
-    run_hook,
 )
 from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
 from kingbus.cli.common.output import print_prose
 from kingbus.failover.commands.failover import DEFAULT_PROMOTE_WAIT_SECONDS
+from kingbus.failover.commands.shared import (
+    RelayListenersOption,
+    ReplicaUserOption,
+    SaveToDirectoryOption,
+    interruptible,
+    read_replica_user_credentials,
+    run_hook,
+)
 
 _GARBAGE_COLLECTION_THRESHOLD = 700
 _CONNECT_RETRY_SECONDS = 1.0
 _LOGIN_RETRY_SECONDS = 2.0
+
+_CHECK_SECONDS: Final = 3.0
 
 
 def guard(
@@ -85,7 +93,6 @@ def guard(
     import threading
 
     from kingbus.base.security.login_files import read_login_file
-    from kingbus.failover.commands.guard_trust import GuardTrust
     from kingbus.failover.guard.home import MachineNote
     from kingbus.failover.guard.runner import Guard, GuardOptions
     from kingbus.failover.guard.start_watch import StartWatch, find_root
@@ -134,15 +141,15 @@ def guard(
     gc.freeze()
     gc.set_threshold(_GARBAGE_COLLECTION_THRESHOLD)
     with ExitStack() as stack, interruptible():
-        trust = GuardTrust(token_file, save_to, report)
-        trust.resume()
+        guard_trust = GuardTrust(token_file, save_to, report)
+        guard_trust.resume()
         connection = _connect_when_relay_is_up(stack, admin, token_file, report)
         note = MachineNote(save_to, connection.api.url, admin_urls=connection.admin_urls)
         if reason := note.explain_foreign_node():
             report(reason)
             while note.explain_foreign_node():
                 time.sleep(_CONNECT_RETRY_SECONDS)
-        threading.Thread(target=trust.watch, args=(connection,), daemon=True).start()
+        threading.Thread(target=guard_trust.watch, args=(connection,), daemon=True).start()
         Guard(connection, replace(options, machine_note=note), report).run()
 
 
@@ -170,3 +177,51 @@ def _connect_when_relay_is_up(
         if line != said:
             report(said := line)
         time.sleep(pause)
+
+
+class GuardTrust:
+    """Ends a guard's trust in the former cluster key, with which a thief could pose as a node and get the new token.
+
+    The --ca file of `setup update --new-secrets` has the new key's authorities, and then the former ones. Once the
+    cluster uses the new key, the guard keeps a copy without the former ones in `directory`, and uses that, also after a
+    restart. Call `resume` before connecting, and then `watch` in a thread.
+    """
+
+    def __init__(self, token_file: Path | None, directory: Path, report: Callable[[str], None]) -> None:
+        self._given = trust.current_https_options()["--ca"]
+        self._token_file = token_file
+        self._directory = directory
+        self._report = report
+        self._used: Path | None = None
+
+    def resume(self) -> None:
+        if (text := self._read_given()) and path_exists(copy := self._name_copy(text)):
+            trust.replace_ca_option(copy)
+            self._used = copy
+
+    def watch(self, connection: ClusterConnection) -> None:
+        while self._given:
+            with suppress(KingbusError, OSError):
+                if (text := self._read_given()) and self._name_copy(text) != self._used:
+                    self._narrow(connection, text)
+            time.sleep(_CHECK_SECONDS)
+
+    def _read_given(self) -> str:
+        """Return the text of the --ca file, or "" unless the guard's files bridge a change of secrets."""
+        has_revision = read_login_file(self._token_file).revision
+        return trust.read_ca_certificates(self._given) if self._given and has_revision else ""
+
+    def _name_copy(self, text: str) -> Path:
+        return self._directory / f"ca-{sha256(text.encode()).hexdigest()[:16]}.pem"
+
+    def _narrow(self, connection: ClusterConnection, text: str) -> None:
+        from kingbus.base.security.authority import drop_former_authorities
+
+        present = connection.api.get_authority(seconds=MEMBER_REQUEST_SECONDS_MAX)["fingerprint"]
+        kept = drop_former_authorities(text, present)
+        # With nothing to drop, `setup install` has not written the new file yet.
+        if 0 < kept.count("BEGIN") < text.count("BEGIN"):
+            replace_file_atomically(self._name_copy(text), kept.encode(), mode=0o600)
+            self.resume()
+            connection.reconnect()
+            self._report("the cluster has its new key, so the former one is no longer trusted")

@@ -1,30 +1,21 @@
 """`kingbus source rejoin`, `fence`, `call-off` and `semi-sync`: commands that change the database servers."""
 
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.values import parse_choice
 from kingbus.base.texts import add_channel_option_to_commands
 from kingbus.cli.common.any_member import ClusterConnection, LazyClusterConnection
 from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.operator_login import (
     AdminUserOption,
-    RelayListenersOption,
-    ReplicaUserOption,
-    SaveToDirectoryOption,
     TargetPasswordFileOption,
     build_operator_account,
-    interruptible,
     iter_recorded_servers,
     parse_address_option,
-    read_replica_user_credentials,
-    show_notes,
-    spell_as_recorded,
 )
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
@@ -33,13 +24,20 @@ from kingbus.cli.common.options import (
     LazyAdminUrlOption,
     TokenFileOption,
 )
-from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, print_stdout
+from kingbus.failover.commands.shared import (
+    NonSourceServerArgument,
+    RelayListenersOption,
+    ReplicaUserOption,
+    SaveToDirectoryOption,
+    build_rejoin_options,
+    show_notes,
+    spell_as_recorded,
+    working,
+)
 
 _PASSWORD_CHECK_SECONDS = 2.0
 """How long a silent source or node may hold up the emergency exit before it begins."""
-
-NonSourceServerArgument = Annotated[str, typer.Argument(metavar="HOST:PORT", help="A server that is not the source.")]
 
 
 def rejoin(
@@ -64,25 +62,17 @@ def rejoin(
     If the server has transactions that the relay never received, the command shows them and saves them in the --save-to
     directory. It then stops, unless --rewind tells it to revert those transactions.
     """
-    from kingbus.failover.rejoin.runner import FormerSourceRejoiner, RejoinOptions
+    from kingbus.failover.rejoin.runner import FormerSourceRejoiner
     from kingbus.failover.review.runner import compare_with_former_source
 
     server = spell_as_recorded(server, admin, token_file, channel)
-    address = str(parse_address_option("HOST:PORT", server))
-    options = RejoinOptions(
-        address=address,
-        account=build_operator_account("--as", user, target_password_file, servers=[address]),
-        channel=channel,
-        undo_unreplicated=rewind,
-        undone_changes_save_path=save_to,
-        replica_credentials=read_replica_user_credentials(replica_user),
-        relay_listener_addresses=[parse_address_option("--listener", each) for each in listener or ()],
-    )
+    options = build_rejoin_options(server, user, replica_user, listener, target_password_file, channel)
+    options = replace(options, undo_unreplicated=rewind, undone_changes_save_path=save_to)
     with working(channel) as stack:
         member = ClusterConnection(stack, admin, token_file)
         work = FormerSourceRejoiner(member, options, print_stdout)
         work.run()
-        notes = compare_with_former_source(member, channel, options.account, address)
+        notes = compare_with_former_source(member, channel, options.account, options.address)
     show_notes([*work.notes, *notes], channel)
 
 
@@ -168,25 +158,3 @@ def semi_sync(
             lazy = LazyClusterConnection(stack, admin, token_file)
             notes = disable_semi_sync_replication(lazy, channel, account, address, print_stdout, print_stderr)
     show_notes(notes, channel)
-
-
-@contextmanager
-def working(channel: str) -> Iterator[ExitStack]:
-    """Wrap a command that changes database servers: treat SIGTERM like Ctrl-C, and yield an ExitStack that closes the
-    command's API clients.
-
-    On an error, --channel is added to the commands that the error's hint suggests. If a server must be rebuilt, the
-    command for that is printed on a line of its own.
-    """
-    from kingbus.failover.rejoin.errors import ReseedRequiredError
-
-    try:
-        with ExitStack() as stack, interruptible():
-            yield stack
-    except ReseedRequiredError as error:
-        print_stderr(f"kingbus: {error}. To rebuild it:")
-        print_stderr(f"  {add_channel_option_to_commands(error.hint, channel)}")
-        raise typer.Exit(ExitCode.FAILED) from error
-    except KingbusError as error:
-        error.hint = add_channel_option_to_commands(error.hint, channel)
-        raise

@@ -1,9 +1,10 @@
-"""`kingbus recover ...`: rolls a restored server forward to a chosen point in time or transaction."""
+"""`kingbus recover plan` and `run`: roll a restored server forward to a chosen point in time or transaction."""
 
-from collections.abc import Iterator, Sequence
+import time
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -13,10 +14,11 @@ import typer
 from kingbus.base.api_types import BeginRecovery, PlanRecovery, RecoveryPlanData
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.values import quote_unless_password
+from kingbus.base.progress import ApplyProgress
 from kingbus.base.texts import format_instance_seed_command
-from kingbus.cli.common.connection import create_admin_client
+from kingbus.cli.common.connection import create_admin_client, require_gtids
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.gtid_features import require_gtids
+from kingbus.cli.common.option_values import parse_table_patterns
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
@@ -26,6 +28,7 @@ from kingbus.cli.common.options import (
 )
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_fields, show_json
+from kingbus.cli.common.progress_bar import make_line_timer, show_progress_bar
 from kingbus.recover.commands import options as shared
 from kingbus.recover.commands.options import (
     OmittedTransactions,
@@ -35,10 +38,10 @@ from kingbus.recover.commands.options import (
     format_transactions_since,
     is_read_by_script,
     parse_gtid_set_option,
-    parse_only_table_patterns,
     parse_recovery_target_options,
     warn_if_inexact,
 )
+from kingbus.recover.commands.selection import format_utc_time
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
@@ -150,7 +153,7 @@ def plan(
     from kingbus.recover.run.warnings import backup_position_warnings, gtid_gap_warnings, recovery_target_warnings
 
     body: PlanRecovery = {}
-    if tables := parse_only_table_patterns(only):
+    if tables := parse_table_patterns("--only", only):
         body["only"] = tables
     if list_dependent:
         body["listed"] = LISTED_DEPENDENT_TRANSACTIONS_MAX
@@ -271,7 +274,6 @@ def run(
         raise UsageError("--last-received goes with --until")
     omitted = OmittedTransactions(without, without_from, without_to, without_table, without_connection)
     end = parse_recovery_target_options(before, after, until, is_implied=bool(omitted))
-    from kingbus.recover.commands.progress import showing
     from kingbus.recover.run.planning import RecoveryOptions
     from kingbus.recover.run.runner import PointInTimeRecovery
 
@@ -282,7 +284,7 @@ def run(
     options = RecoveryOptions(
         recovery_target=end,
         skipped_gtids=omitted.named,
-        table_patterns=parse_only_table_patterns(only),
+        table_patterns=parse_table_patterns("--only", only),
         backup=restored,
         discardable_gtids=None if discard_gtids is None else parse_gtid_set_option(discard_gtids, "--discard-gtids"),
         accepts_dependent_changes=accept_dependent,
@@ -295,14 +297,14 @@ def run(
         reporting(),
         create_admin_client(admin, token_file) as api,
         login.opened() as server,
-        showing() as shown,
+        _show_progress() as shown,
     ):
         require_gtids(api, channel, "a recovery", instead=_EXPORT_INSTEAD_TEXT)
         end, behind = (end, "") if end else _fetch_newest_as_recovery_target(api, channel)
         options = replace(options, recovery_target=end, skipped_gtids=omitted.find_gtids_to_omit(api, channel, end))
         if until:
             moment = datetime.fromisoformat(end["until"] or "")
-            in_utc = moment.astimezone(UTC).isoformat().replace("+00:00", "Z")
+            in_utc = format_utc_time(moment)
             print_stderr(f"kingbus: --until is taken for {moment.isoformat(sep=' ')}, which is {in_utc} in UTC")
         recovery = PointInTimeRecovery(
             api, server, options, report=lambda text: print_stderr(f"kingbus: {text}"), shown=shown
@@ -333,6 +335,21 @@ def run(
         _print_recovery_result(server, done, recovery, warnings, options.table_patterns, copying=copying)
     if warnings:
         raise typer.Exit(ExitCode.NOT_EXACT)
+
+
+@contextmanager
+def _show_progress() -> Iterator[Callable[[ApplyProgress], None]]:
+    """Yield a function that shows a recovery's progress, as a bar on a terminal and otherwise as periodic lines."""
+    begun, is_line_due = time.monotonic(), make_line_timer()
+    with show_progress_bar("attaching", counts_bytes=False) as update:
+
+        def show(progress: ApplyProgress) -> None:
+            update(description=str(progress), total=progress.size, completed=progress.applied_bytes)
+            if is_line_due():
+                left = progress.estimate_seconds_left(time.monotonic() - begun)
+                print_stderr(f"kingbus: {progress}" + (f", {left} s left" if left is not None else ""))
+
+        yield show
 
 
 def _print_recovery_json(

@@ -1,4 +1,4 @@
-"""`kingbus binlog find`: finds transactions, for instance those that changed a table."""
+"""`kingbus binlog find`: finds transactions, for instance those that changed a table, and suggests what to do next."""
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from kingbus.base.errors import KingbusError
+from kingbus.base.texts import quote_shell_words
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
@@ -24,7 +25,6 @@ from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, print_stdout, report_change, show_json, show_table
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.trust import current_https_options
-from kingbus.recover.commands.next_command import suggest_follow_up_command
 from kingbus.recover.commands.selection import (
     ConnectionIdOption,
     FromTimeOption,
@@ -36,6 +36,7 @@ from kingbus.recover.commands.selection import (
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
     from kingbus.relay.log.served_rows import ReadableBinlog
+
 
 DEFAULT_RESULT_LIMIT: Final = 1000
 _SHOWN_STATEMENT_CHARS: Final = 80
@@ -52,6 +53,8 @@ _TRANSACTION_TABLE_COLUMNS: Final = {
     "rows": "ROWS",
     "statement": "STATEMENT",
 }
+
+_ROW_CHANGE_KINDS: Final = frozenset({"insert", "update", "delete"})
 
 
 def find(
@@ -224,3 +227,30 @@ def _print_transactions(transactions: list[dict[str, Any]]) -> None:
         is_long = len(text) > _SHOWN_STATEMENT_CHARS
         each["statement"] = text[:_SHOWN_STATEMENT_CHARS] + "…" if is_long else text
     show_table(transactions, columns)
+
+
+def suggest_follow_up_command(
+    transactions: Sequence[Mapping[str, Any]], options: Mapping[str, object], primary: str = ""
+) -> str:
+    """Return a hint with a follow-up command for the last transaction that `kingbus binlog find` listed: a dry run of
+    `kingbus recover undo`, or `kingbus recover plan`. Return "" if there is no transaction with a GTID.
+
+    The `options` that are set, such as --admin and --channel, are repeated in the suggested command. An undo is aimed
+    at `primary`, if known. A restored backup is on another server.
+    """
+    if not transactions or not transactions[-1]["gtid"]:
+        return ""
+    last = transactions[-1]
+    which = "it" if len(transactions) == 1 else "the last one"
+    has_rows = last["rows"] and _ROW_CHANGE_KINDS.issuperset(last["changes"]) and not last.get("xa")
+    target = "HOST:PORT"
+    if has_rows and "side" not in last:
+        target = primary or target
+        line = f"To see what undoing {which} would do: kingbus recover undo"
+    elif last.get("side") == "before":
+        line = f"To bring a restored backup up to {which}: kingbus recover plan --after"
+    else:
+        line = f"To bring a restored backup to just before {which}: kingbus recover plan --before"
+    words = [last["gtid"], "--target", target, "--as", "USER"]
+    words += [word for name, value in options.items() if value for word in (name, str(value))]
+    return f"{line} {quote_shell_words(words)}"

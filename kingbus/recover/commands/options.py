@@ -1,5 +1,5 @@
 """Defines and parses the `kingbus recover` options that say where a point-in-time recovery stops, which tables and
-transactions it applies, and which restored server it targets.
+transactions it applies, and at which server a command logs in, and as whom (--target and --as).
 """
 
 import sys
@@ -14,23 +14,22 @@ from kingbus.base.api_types import BeginRecovery
 from kingbus.base.errors import KingbusError
 from kingbus.base.texts import format_count_with_noun
 from kingbus.cli.common import option_values
-from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.operator_login import build_operator_account
-from kingbus.cli.common.option_values import parse_time_option
+from kingbus.cli.common.errors import UsageError, as_usage_error
+from kingbus.cli.common.operator_login import build_operator_account, parse_address_option
+from kingbus.cli.common.option_values import SERVER_URL_FORMAT_TEXT, parse_server_url, parse_time_option
 from kingbus.cli.common.output import print_stderr
-from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT
 from kingbus.recover.commands.selection import (
     build_binlog_search_conditions,
     format_selection_summary,
     parse_gtid_arguments,
 )
-from kingbus.recover.commands.undo_target import parse_login
 from kingbus.recover.mistakes.summary import SelectionSummary
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client import AdminClient
     from kingbus.mysql.binlog.gtid import GtidSet
     from kingbus.recover.run.target import RestoredServer
+
 
 EndBeforeGtidOption = Annotated[str, typer.Option("--before", help="End right before this transaction (GTID).")]
 EndAfterGtidOption = Annotated[str, typer.Option("--after", help="End right after this transaction (GTID).")]
@@ -83,6 +82,24 @@ TargetPasswordFileOption = Annotated[
 ]
 
 
+def parse_login(user: str | None, target: str | None) -> tuple[str, str]:
+    """Return the user and the address, which is "" for the current source. Raises UsageError."""
+    if target is None:
+        if user is None:
+            raise UsageError("name your login at the source: --as USER, or --target")
+        return user, ""
+    if "@" not in target and "://" not in target:
+        if user is None:
+            raise UsageError(f"--target must be HOST:PORT with --as USER, or {SERVER_URL_FORMAT_TEXT}")
+        return user, str(parse_address_option("--target", target))
+    _, named, address = parse_server_url(
+        target, "--target", password="--target-password-file or KINGBUS_TARGET_PASSWORD"
+    )
+    if user not in {None, named}:
+        raise UsageError("--as and --target name different users")
+    return named, address
+
+
 class TargetLogin:
     """The restored server of --target, and the account there. Creating it may ask for the password."""
 
@@ -103,16 +120,6 @@ class TargetLogin:
         return closing(
             RestoredServer(address, user=account.user, password=account.password, policy=account.login_policy)
         )
-
-
-def parse_only_table_patterns(only: list[str] | None) -> list[str]:
-    """Parse the table patterns of --only; return an empty list if the option is not given."""
-    from kingbus.base.inputs.table_patterns import TablePatterns
-
-    try:
-        return list(TablePatterns.parse(",".join(only)).texts) if only else []
-    except ValueError as error:
-        raise UsageError(f"--only {error}") from None
 
 
 def parse_recovery_target_options(before: str, after: str, until: str, *, is_implied: bool = False) -> BeginRecovery:
@@ -187,10 +194,8 @@ def parse_gtid_set_option(text: str, option: str, *, is_single: bool = False) ->
     from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
     from kingbus.recover.plan.roll_forward import parse_single_gtid
 
-    try:
+    with as_usage_error(f"{option}:", MalformedGtidSetError):
         return parse_single_gtid(text) if is_single else GtidSet.parse(text)
-    except MalformedGtidSetError as error:
-        raise UsageError(f"{option}: {error}") from error
 
 
 def format_proof(rows: int, *, verb: str = "are", skipped: int = 0) -> str:

@@ -12,6 +12,7 @@ from kingbus.base.api_types import RecoveryData
 from kingbus.base.errors import UnacceptedRiskError
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.option_values import parse_table_patterns
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
@@ -26,7 +27,6 @@ from kingbus.recover.commands import options as shared
 from kingbus.recover.commands.options import (
     OmittedTransactions,
     TargetLogin,
-    parse_only_table_patterns,
     parse_recovery_target_options,
 )
 
@@ -67,7 +67,7 @@ def begin(
     """
     omitted = OmittedTransactions(without, without_from, without_to, without_table, without_connection)
     end = parse_recovery_target_options(before, after, until)
-    if tables := parse_only_table_patterns(only):
+    if tables := parse_table_patterns("--only", only):
         end["only"] = tables
     elif target or unchecked:
         raise UsageError("--target and --unchecked go with --only")

@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from kingbus.admin.api.client import AdminClient
 from kingbus.base.errors import KingbusError
 from kingbus.base.texts import quote_shell_words
 from kingbus.cli.common import option_values
-from kingbus.cli.common.connection import create_admin_client
+from kingbus.cli.common.connection import create_admin_client, require_gtids
 from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.gtid_features import require_gtids
 from kingbus.cli.common.operator_login import build_operator_account, iter_recorded_servers
+from kingbus.cli.common.option_values import SERVER_URL_FORMAT_TEXT
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
@@ -27,13 +28,13 @@ from kingbus.cli.common.options import (
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json, show_table
 from kingbus.cli.common.progress_bar import show_progress_bar
-from kingbus.cli.common.server_url import SERVER_URL_FORMAT_TEXT
 from kingbus.cli.common.trust import current_https_options
 from kingbus.recover.commands.options import (
     AcceptInexactOption,
     format_exactness_verdict,
     format_proof,
     format_transactions_since,
+    parse_login,
     warn_if_inexact,
 )
 from kingbus.recover.commands.selection import (
@@ -45,7 +46,6 @@ from kingbus.recover.commands.selection import (
     format_selection_summary,
     parse_gtid_arguments,
 )
-from kingbus.recover.commands.undo_target import find_source, parse_login
 from kingbus.recover.undo.reports import UndoReport, format_row_count
 
 if TYPE_CHECKING:
@@ -202,7 +202,7 @@ def undo(
         # A relay that pulls by position can still have GTIDs in its log, which is enough.
         if not history.fetch_received_gtids():
             require_gtids(api, channel, "an undo")
-        report.target = address = address or find_source(api, channel)
+        report.target = address = address or _find_source(api, channel)
         session = Session(Address.parse(address), user=user, password=account.password, policy=policy)
         with closing(session):
             work = TransactionUndoRunner(session, options, report, warn)
@@ -239,6 +239,19 @@ def undo(
         raise typer.Exit(ExitCode.FAILED)
     if not report.exact:
         raise typer.Exit(ExitCode.NOT_EXACT)
+
+
+def _find_source(api: AdminClient, channel: str) -> str:
+    """Return the current source's address. Raises KingbusError."""
+    hint = "name the server with --target HOST:PORT"
+    try:
+        rows = api.get_instances(compare=False, channel=channel)
+    except KingbusError as error:
+        raise KingbusError(f"the current source is unknown: {error}", hint=hint) from error
+    source = next((each for each in rows if each["role"] == "source"), None)
+    if source is None:
+        raise KingbusError("the relay has no source", hint=hint)
+    return source["address"]
 
 
 def _verb_for(report: UndoReport) -> str:

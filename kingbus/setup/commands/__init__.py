@@ -1,6 +1,6 @@
 """`kingbus setup`: `prepare`, `install`, `apply` and `update` each have the subcommand of their name.
 
-They share `connection` and `hosts`. `archive_options` serves `prepare`.
+They share `connection`. `archive_options` serves `prepare`.
 """
 
 from kingbus.cli.command_line import CommandLine

@@ -15,14 +15,14 @@ from kingbus.cli.common.operator_login import (
     TargetPasswordFileOption,
     build_operator_account,
     parse_address_option,
-    show_notes,
 )
 from kingbus.cli.common.options import TokenFileOption
 from kingbus.cli.common.outcomes import ExitCode, ask
 from kingbus.cli.common.output import print_stdout
 from kingbus.cli.common.trust import read_ca_certificates
+from kingbus.failover.commands.shared import show_notes
 from kingbus.setup.commands import connection
-from kingbus.setup.commands.hosts import parse_until
+from kingbus.setup.commands.connection import parse_until
 
 if TYPE_CHECKING:
     from kingbus.setup.apply.plan import Plan
@@ -66,7 +66,7 @@ def apply(
     The command looks at the present state first, so it can be repeated at any time. It exits 0 only once the step is
     ready, and stores the login for later commands.
     """
-    from kingbus.cli.common.dependent_replicas import list_steps_for_replicas
+    from kingbus.cli.common.work_left import list_steps_for_replicas
     from kingbus.failover.readiness.shortfalls import CheckedFeature
     from kingbus.setup.apply import context, runner
     from kingbus.setup.folder.folder import Folder

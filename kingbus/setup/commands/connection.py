@@ -1,5 +1,8 @@
-"""Connects `setup update` and `setup apply` to the nodes and servers that a folder names."""
+"""What the `setup` commands share. It checks the hosts and steps that they are given, and connects `setup update` and
+`setup apply` to the nodes and servers that a folder names.
+"""
 
+import re
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
@@ -8,21 +11,49 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.values import parse_choice, quote_unless_password
 from kingbus.base.net import resolver
 from kingbus.base.texts import quote_shell_word, quote_shell_words
 from kingbus.cli.common import logins
 from kingbus.cli.common.cluster_identity import fetch_cluster_identity
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import read_token_option
-from kingbus.failover.commands.roles import working
+from kingbus.failover.commands.shared import working
 
 if TYPE_CHECKING:
+    from kingbus.base.inputs.addresses import Address
     from kingbus.base.security.secrets import ClusterKeyring
     from kingbus.mysql.servers.server import OperatorAccount
     from kingbus.setup.folder.site import Node, Site
     from kingbus.setup.running.nodes import SiteNodes
 
+
 DEFAULT_FOLDER: Final = Path("site")
+
+
+def check_host(what: str, host: str) -> None:
+    from kingbus.setup.folder.site import is_plain_host
+
+    if not is_plain_host(host):
+        raise UsageError(f"{what} {quote_unless_password(host)} is not a machine's host name or IPv4 address")
+
+
+def parse_until(text: str | None, *steps: str) -> str:
+    with as_usage_error("--until"):
+        return "" if text is None else parse_choice(text, steps)
+
+
+def parse_proxy_bind(text: str) -> Address:
+    from kingbus.base.inputs.addresses import SOURCE_PORT, Address
+    from kingbus.setup.folder.templates import PROXY_CHECK_PORT
+
+    with as_usage_error("--proxy-bind:"):
+        address = Address.parse_user_input(text, port=SOURCE_PORT, listens=True)
+    if not address.port or not re.fullmatch(r"[\w.:-]+", address.host, re.ASCII):
+        raise UsageError(f"--proxy-bind: HAProxy cannot listen at {quote_unless_password(text)}")
+    if address.port == PROXY_CHECK_PORT:
+        raise UsageError(f"--proxy-bind: HAProxy needs port {address.port} for its own checks; choose another")
+    return address
 
 
 @contextmanager

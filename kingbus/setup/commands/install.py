@@ -118,7 +118,7 @@ def install(
 
 def _check(installation: Installation, *, asks_bucket: bool) -> tuple[Config, list[str]]:
     """Refuse a node that could not start. Return its configuration, and the warnings."""
-    from kingbus.cli.config.checks import find_machine_specific_warnings, find_startup_problems
+    from kingbus.cli.config.file import find_machine_specific_warnings, find_startup_problems
 
     installation.check()
     with installation.trial_config() as config:

@@ -21,8 +21,14 @@ from kingbus.cli.common.option_values import parse_login_option
 from kingbus.cli.common.output import print_stdout
 from kingbus.cli.common.trust import read_ca_certificates
 from kingbus.cli.source.options import AwsRegionOption, LoginOption, check_aws_region_option
-from kingbus.setup.commands.connection import DEFAULT_FOLDER, format_apply_command, format_install_command
-from kingbus.setup.commands.hosts import check_host, parse_proxy_bind, parse_until
+from kingbus.setup.commands.connection import (
+    DEFAULT_FOLDER,
+    check_host,
+    format_apply_command,
+    format_install_command,
+    parse_proxy_bind,
+    parse_until,
+)
 
 if TYPE_CHECKING:
     from kingbus.mysql.servers.server import OperatorAccount

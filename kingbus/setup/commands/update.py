@@ -20,7 +20,7 @@ from kingbus.cli.common.options import TokenFileOption
 from kingbus.cli.common.output import print_stdout
 from kingbus.cli.common.trust import read_ca_certificates
 from kingbus.setup.commands import connection
-from kingbus.setup.commands.hosts import check_host, parse_proxy_bind, parse_until
+from kingbus.setup.commands.connection import check_host, parse_proxy_bind, parse_until
 
 if TYPE_CHECKING:
     from kingbus.setup.update.runner import Updated

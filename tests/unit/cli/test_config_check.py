@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.cli.config.checks import find_machine_specific_warnings
+from kingbus.cli.config.file import find_machine_specific_warnings
 from kingbus.daemon import config
 
 

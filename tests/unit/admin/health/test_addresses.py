@@ -4,7 +4,7 @@ import pytest
 
 from kingbus.admin.health.checks.addresses import best_candidate
 from kingbus.admin.health.checks.replicas import _seed_command
-from kingbus.recover.commands.next_command import suggest_follow_up_command
+from kingbus.recover.commands.find import suggest_follow_up_command
 
 SOUND = {"role": "replica", "may_promote": True, "version": "8.4.6", "lacks": "", "held": ""}
 

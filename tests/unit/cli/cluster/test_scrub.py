@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
-from kingbus.cli.cluster.commands import ComparisonIncompleteError, MemberAdminClient, _compare_logs_and_states
+from kingbus.cli.cluster.scrub import ComparisonIncompleteError, MemberAdminClient, _compare_logs_and_states
 
 LAST = 30
 FILES = (3, 12, 21)

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.cli.cluster.upgrade_check import (
+from kingbus.cli.cluster.stopping import (
     MemberUpgradeState,
     build_upgrade_table_rows,
     explain_mixed_log_versions,

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.cli.common.errors import UsageError
-from kingbus.recover.commands.undo_target import parse_login
+from kingbus.recover.commands.options import parse_login
 
 
 def test_either_option_names_the_user() -> None:

@@ -1,6 +1,4 @@
-"""Defines the `kingbus cluster` subcommands, and implements `kingbus cluster scrub`, which compares the Raft logs and
-the state of all nodes.
-"""
+"""Implements `kingbus cluster scrub`, which compares the Raft logs and the state of all nodes."""
 
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -198,7 +196,7 @@ def _compare_log_range(
         try:
             answers = all_nodes.fetch_log_hashes(at, end)
         except RaftIndexUnavailableError:
-            first = _first_index_stored_on_all_nodes(all_nodes)
+            first = max(view["first_index"] for view in all_nodes.fetch_statuses().values())
             if first <= at:
                 raise
             update(advance=min(first, end + 1) - at)
@@ -215,11 +213,6 @@ def _compare_log_range(
         update(advance=following - at)
         at = following
     return begin, list(wrong)
-
-
-def _first_index_stored_on_all_nodes(all_nodes: _ParallelNodeRequester) -> int:
-    """Return the first log index that every node still stores."""
-    return max(view["first_index"] for view in all_nodes.fetch_statuses().values())
 
 
 def _find_differing_nodes(values: dict[str, str]) -> list[str]:
