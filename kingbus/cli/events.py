@@ -6,20 +6,17 @@ import json
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.base.api_types import JournalData
 from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_json, show_table
-
-if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminClient
-
 
 FOLLOW_POLL_SECONDS = 1.0
 
@@ -112,8 +109,6 @@ def _fetch_new_events(api: AdminClient, last: int, problem: str) -> tuple[list[J
 
     If the node does not answer, the error is printed, unless it equals `problem`, the error of the previous poll.
     """
-    from kingbus.admin.api.client import AdminApiError
-
     try:
         return api.get_events(after=last), ""
     except AdminApiError as error:

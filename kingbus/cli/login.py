@@ -12,8 +12,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from kingbus.admin.api.client import AdminApiError, AdminClient, UntrustedError
+from kingbus.admin.api.client_tls import ClientTls
 from kingbus.base.api_types import AuthorityData
 from kingbus.base.files import path_exists
+from kingbus.base.security.secrets import Secret
 from kingbus.cli.common import logins
 from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.connection import is_http_url
@@ -26,8 +29,6 @@ from kingbus.cli.common.trust import build_admin_tls_settings
 from kingbus.cli.config.file import cluster_key_file_path, load_config_or_print_problems
 
 if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminClient
-    from kingbus.admin.api.client_tls import ClientTls
     from kingbus.daemon.config import Config
 
 
@@ -78,9 +79,6 @@ def _tls_settings_from_cluster_key(url: str, config: Config, fingerprint: str) -
     Retry for a few seconds, because a newly started cluster creates its key and its nodes' certificates shortly after
     the nodes report ready.
     """
-    from kingbus.admin.api.client import AdminApiError, AdminClient, UntrustedError
-    from kingbus.admin.api.client_tls import ClientTls
-
     key_file, deadline = (cluster_key_file_path(config), time.monotonic() + _CLUSTER_KEY_WAIT_SECONDS_MAX)
     while True:
         try:
@@ -103,8 +101,6 @@ def _confirm_ca_and_build_tls_settings(url: str, tls: ClientTls, fingerprint: st
     """During `kingbus login`, return the TLS settings with which later commands will verify the cluster. If the node's
     CA is not trusted yet, the user must confirm the CA's fingerprint. No credentials are sent.
     """
-    from kingbus.admin.api.client import AdminClient, UntrustedError
-
     if not fingerprint:
         try:
             with AdminClient(url, tls=tls) as api:
@@ -167,9 +163,6 @@ def _confirm_fingerprint(url: str, found: list[str], fingerprint: str) -> str:
 
 def _verify_and_build_login(url: str, tls: ClientTls | None, token: str) -> logins.StoredClusterLogin:
     """Try the credentials at the node, prompting for them on a terminal if necessary, and return the login to store."""
-    from kingbus.admin.api.client import AdminApiError, AdminClient
-    from kingbus.base.security.secrets import Secret
-
     while True:
         with AdminClient(url, token=Secret(token) if token else None, tls=tls) as api:
             try:

@@ -4,10 +4,11 @@ import contextlib
 import time
 from collections.abc import Iterator, Sequence
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.admin.health.shrinking import ShrinkRefusedError, plan_shrinking
 from kingbus.base.api_types import AddMember, MemberData, ReplaceMember, UpdateMember
 from kingbus.base.texts import format_shell_arguments
@@ -15,10 +16,6 @@ from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.output import print_stdout, report_change, show_json, show_table
 from kingbus.cli.common.work_left import START_LISTENER_COMMAND, list_steps_for_replicas, print_remaining_steps
-
-if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminClient
-
 
 _MEMBER_TABLE_COLUMNS = {
     "name": "NAME",
@@ -51,8 +48,6 @@ def _describe_raft_role(member: MemberData) -> str:
 
 
 def _print_members_after_change(api: AdminClient, members: Sequence[MemberData], *, as_json: bool) -> None:
-    from kingbus.admin.api.client import AdminApiError
-
     if not as_json:
         # Fetch the member list again, because only `GET /cluster` says which member is the leader. Ignore a failure,
         # because the contacted node may just have been removed.
@@ -166,8 +161,6 @@ def keep(
 
 def _remove_other_members(api: AdminClient, names: Sequence[str]) -> Iterator[tuple[str, list[str], list[MemberData]]]:
     """Remove members, and yield for each its name, the steps for its replicas, and the members that are left."""
-    from kingbus.admin.api.client import AdminApiError
-
     asked, deadline = api.get_status()["name"], None
     while True:
         try:
@@ -225,8 +218,6 @@ def replace(
 def _manual_steps_after_replace(
     api: AdminClient, name: str, new_name: str | None, peer_url: str | None
 ) -> Iterator[str]:
-    from kingbus.admin.api.client import AdminApiError
-
     successor, found = new_name or name, None
     with contextlib.suppress(AdminApiError):
         members = api.get_cluster_status()["members"]

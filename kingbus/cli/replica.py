@@ -6,15 +6,17 @@ import math
 import os
 from collections.abc import Iterator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from kingbus.admin.api.client import AdminClient
 from kingbus.admin.health.table import is_managed
 from kingbus.base import texts
 from kingbus.base.api_types import ReplicaSourcesData, SourceNodeData, SyncerStatusData
 from kingbus.base.errors import KingbusError
 from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
+from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import format_source_rejoin_command
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
@@ -22,10 +24,6 @@ from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, PrintTlsOption, TokenFileOption
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.mysql.protocol.versions import parse_server_version
-
-if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminClient
-
 
 _LEADER_REPLY_SECONDS = 1.0
 _REPLICA_VERSION_HINT = "give the replica's SELECT VERSION(), such as 8.0.36"
@@ -152,7 +150,6 @@ def _build_change_source_statements(
     tls: bool,
     net_timeout: int | None = None,
 ) -> list[str]:
-    from kingbus.base.inputs.addresses import Address
     from kingbus.mysql.binlog.mariadb_gtid import MARIADB, MYSQL
     from kingbus.mysql.servers.attachment import attach_replica_statements
     from kingbus.mysql.servers.dialect import PASSWORD_PLACEHOLDER, ReplicationSqlDialect

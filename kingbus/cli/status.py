@@ -8,10 +8,19 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stdout, suppress
-from typing import TYPE_CHECKING, Annotated
+from pathlib import Path
+from typing import Annotated
 
 import typer
 
+from kingbus.admin.api.client import (
+    AdminApiError,
+    AdminClient,
+    CertificateError,
+    NodeWaitingError,
+    UntrustedError,
+    raise_if_waiting,
+)
 from kingbus.admin.health import first_screen
 from kingbus.admin.health.brief import summarize_relay
 from kingbus.admin.health.checks.examination import find_problems
@@ -57,11 +66,6 @@ from kingbus.cli.common.options import (
 )
 from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_fields, show_json, show_table
 
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from kingbus.admin.api.client import AdminClient, NodeWaitingError
-
 WATCH_INTERVAL_SECONDS = 2.0
 CLEAR_SCREEN_SEQUENCE = "\x1b[H\x1b[2J"
 
@@ -82,8 +86,6 @@ def status(
     as_json: JsonOutputOption = False,
 ) -> None:
     """Show the state of the cluster, its members, its source and all replicas."""
-    from kingbus.admin.api.client import NodeWaitingError
-
     # Scripts may rely on the labels of the tables, so a pipe always gets them.
     brief = sys.stdout.isatty() and not verbose
     if watch:
@@ -161,8 +163,6 @@ def _print_node_down_verdict(admin: str, error: KingbusError, *, as_json: bool) 
 
 
 def _is_unanswered(admin: str, error: KingbusError) -> bool:
-    from kingbus.admin.api.client import AdminApiError, CertificateError
-
     is_silent = isinstance(error, AdminApiError) and not error.status and not isinstance(admin, GuessedUrl)
     return is_silent and not isinstance(error, CertificateError)
 
@@ -194,8 +194,6 @@ def _print_status_or_error(admin: str, token_file: Path | None, *, verbose: bool
 
     Raises AdminApiError if the credentials or the CA are wrong, because waiting cannot help.
     """
-    from kingbus.admin.api.client import AdminApiError, NodeWaitingError, UntrustedError
-
     try:
         report = fetch_cluster_health_report(admin, token_file)
     except NodeWaitingError as waiting:
@@ -215,7 +213,6 @@ def fetch_cluster_health_report(admin: str, token_file: Path | None) -> ClusterH
     """Fetch the state of the cluster, its sources, its replicas and its archive from one node's admin API, for
     `kingbus status` and `kingbus doctor`.
     """
-    from kingbus.admin.api.client import AdminApiError, raise_if_waiting
     from kingbus.admin.status.admin_ports import probe_down_members
 
     with create_admin_client(admin, token_file) as api:
@@ -255,8 +252,6 @@ def _fetch_default_source_status(api: AdminClient) -> SourceStatus:
     cluster has no leader, return an unknown status with the error, so that the rest of `kingbus status` can still be
     shown.
     """
-    from kingbus.admin.api.client import AdminApiError
-
     try:
         return api.get_binlog_syncer_status()
     except AdminApiError as error:
@@ -271,8 +266,6 @@ def _record_request_failure(report: ClusterHealthReport, path: str) -> Iterator[
     """Catch an AdminApiError in the `with` block, and store its text in `report["failed"]` under the request's `path`,
     so that `kingbus status` can continue. Errors that indicate no fault, such as a missing privilege, are ignored.
     """
-    from kingbus.admin.api.client import AdminApiError
-
     try:
         yield
     except AdminApiError as error:

@@ -10,7 +10,7 @@ import typer
 from kingbus.admin.health.status_rows import are_archive_counts_unknown
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.units import format_size
-from kingbus.base.texts import format_count_with_noun
+from kingbus.base.texts import format_count_with_noun, quote_shell_word
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import ApiStatusData, drop_empty_fields, label_restore_summary_fields
 from kingbus.cli.common.errors import UsageError
@@ -189,7 +189,6 @@ def import_files(
     """
     from kingbus.archive.commands.file_import import import_binlog_directory
     from kingbus.archive.imports.sequence import ImportOptions
-    from kingbus.base.texts import quote_shell_word
 
     selection = ImportOptions(
         first_file=first_file,

@@ -9,7 +9,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, TypedDict
 
-from kingbus.admin.api.client import AdminApiError
+from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.archive.commands.restore import copy_config_with_archive_location
 from kingbus.archive.errors import ArchiveStorageError, DamagedObjectError
 from kingbus.archive.files.catalogue import ArchivedFileCatalogue
@@ -20,14 +20,14 @@ from kingbus.archive.files.verify import (
     list_accepted_gaps,
     was_deleted_or_replaced,
 )
+from kingbus.archive.store import Store
 from kingbus.base.api_types import AcceptedGapData, ArchiveToVerifyData
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.config.file import load_config_or_print_problems
+from kingbus.daemon.config import AuthSection, TlsSection
 
 if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminClient
-    from kingbus.archive.store import Store
     from kingbus.archive.stores.encrypting_store import EncryptingStore
 
 
@@ -147,7 +147,6 @@ def open_archive_store(place: str | None, file: Path) -> EncryptingStore:
     configuration file `file`. If `place` is None, open the archive that the file configures.
     """
     from kingbus.archive.node.wiring import create_archive_store
-    from kingbus.daemon.config import AuthSection, TlsSection
     from kingbus.daemon.startup.options import options_of
 
     config = load_config_or_print_problems(file)

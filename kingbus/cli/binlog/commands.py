@@ -3,10 +3,11 @@
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import Annotated, Any
 
 import typer
 
+from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.base.api_types import PurgeBinlogs
 from kingbus.cli.binlog.event_rows import add_rows, format_decoded_rows
 from kingbus.cli.common import option_values
@@ -31,10 +32,6 @@ from kingbus.cli.common.output import (
     show_json,
     show_table,
 )
-
-if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminClient
-
 
 REPLICAS_IN_PURGE_WARNING_MAX = 20
 """Before `kingbus binlog purge` deletes files, it warns about the replicas that still need them. At most this many
@@ -156,8 +153,6 @@ def _warn_of_replicas_needing_files(api: AdminClient, channel: str, until: Purge
     """Before `kingbus binlog purge`, print a warning for each disconnected replica that still needs a binlog file that
     would be deleted. Return True if there are such replicas, or if the cluster cannot tell right now.
     """
-    from kingbus.admin.api.client import AdminApiError
-
     try:
         lost = api.get_binlog_purge(to=until.get("to"), before=until.get("before"), channel=channel)
     except AdminApiError as error:

@@ -2,14 +2,11 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from kingbus.admin.api.client import AdminClient
 from kingbus.base.inputs.units import format_size
 from kingbus.mysql.protocol.versions import parse_server_version
-
-if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminClient
-
 
 READ_BUFFER_BYTES: Final = 1 << 20
 DECODED_EVENT_BYTES_MAX: Final = 16 << 20

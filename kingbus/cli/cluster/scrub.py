@@ -6,8 +6,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from kingbus.admin.api.client import AdminClient
 from kingbus.base.api_types import HashData, LogExtentData, NodeStatusData, StateHashData
 from kingbus.base.errors import REPLACE_MEMBER_ADVICE, KingbusError
 from kingbus.base.problems import ProblemCode
@@ -16,10 +17,6 @@ from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.output import print_stdout, show_json
 from kingbus.cli.common.progress_bar import show_progress_bar
-
-if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminClient
-
 
 _HTTP_GONE = 410
 _GREETING_SECONDS_MAX = 5.0

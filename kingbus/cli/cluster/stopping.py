@@ -7,11 +7,14 @@ import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from pathlib import Path
+from typing import Annotated, Any, Final
 
+import httpx
 import typer
 
 from kingbus import __version__
+from kingbus.admin.api.client import AdminApiError, AdminClient, NodeWaitingError, NoReplyError
 from kingbus.admin.health.source_effects import find_refused_login_problem
 from kingbus.admin.health.stoppable import (
     MemberUpgradeState,
@@ -26,12 +29,6 @@ from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json, show_table
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from kingbus.admin.api.client import AdminClient
-
 
 _UPGRADE_TABLE_COLUMNS = {
     "name": "MEMBER",
@@ -169,10 +166,6 @@ def await_stop(
 
 def _wait_for_turn(api: AdminClient, seconds: float) -> str:
     """Return why the node may stop."""
-    import httpx
-
-    from kingbus.admin.api.client import AdminApiError, NodeWaitingError, NoReplyError
-
     began = answered_at = time.monotonic()
     obstacle = ""
     while True:

@@ -6,8 +6,8 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+from kingbus.admin.api.client import AdminApiError, AdminClient, raise_if_waiting
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
 from kingbus.admin.api.codes import CATCHING_UP
 from kingbus.base.api_types import ClusterMemberData
@@ -17,9 +17,6 @@ from kingbus.base.net import resolver
 from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.output import print_stderr
-
-if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminClient
 
 MEMBER_REQUEST_SECONDS_MAX = 3.0
 _MEMBER_LIST_SECONDS = 3.0
@@ -151,8 +148,6 @@ class ClusterConnection:
 
     def _fetch_members(self, seconds: float) -> list[ClusterMemberData]:
         """Fetch the member list, but not from a waiting node, which knows no other member's admin URL."""
-        from kingbus.admin.api.client import AdminApiError, raise_if_waiting
-
         members = self.api.get_cluster(seconds=seconds)
         if not any(each.get("isLeader") for each in members):
             try:
@@ -178,7 +173,6 @@ class ClusterConnection:
         The member id in the reply is verified, because a URL such as `http://127.0.0.1:9595` may lead to a node of
         another cluster from this machine.
         """
-        from kingbus.admin.api.client import raise_if_waiting
         from kingbus.cli.common.member_client import fetch_unready_code
 
         with suppress(KingbusError), self._create_admin_client(url) as api:

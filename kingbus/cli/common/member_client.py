@@ -9,20 +9,18 @@ the request nor the credentials.
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, as_completed, wait
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kingbus.admin.api.client import AdminApiError, AdminClient, CertificateError, NodeWaitingError, NoReplyError
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
 from kingbus.admin.api.codes import CATCHING_UP
+from kingbus.base.api_types import ClusterMemberData
 from kingbus.base.background import run_in_daemon_thread
 from kingbus.base.problems import CLOCK_CUTS_OFF_SECONDS
 from kingbus.base.texts import quote_shell_word
 from kingbus.cli.common import logins
 from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.output import print_stderr
-
-if TYPE_CHECKING:
-    from kingbus.base.api_types import ClusterMemberData
 
 GREET_SECONDS_MAX = 3.0
 _HEAD_START_SECONDS = 1.0

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from kingbus.base.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import password, reject_password_in_user_name
 from kingbus.cli.common.target_tls import build_database_login_tls_policy
 
 if TYPE_CHECKING:
-    from kingbus.base.inputs.addresses import Address
     from kingbus.mysql.servers.server import OperatorAccount
 
 AdminUserOption = Annotated[str, typer.Option("--as", metavar="USER", help="Log in to the servers as this user.")]
@@ -73,7 +73,5 @@ def iter_recorded_servers(admin: str, token_file: Path | None, channel: str | No
 
 
 def parse_address_option(option: str, text: str) -> Address:
-    from kingbus.base.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address
-
     with as_usage_error(f"{option}:"):
         return Address.parse_user_input(text, port=DEFAULT_LISTENER_PORT if option == "--listener" else SOURCE_PORT)

@@ -3,6 +3,7 @@
 import os
 import re
 from collections.abc import Callable
+from datetime import datetime, tzinfo
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -12,6 +13,7 @@ import typer
 
 from kingbus.base.inputs.addresses import SOURCE_PORT, validate_host_name
 from kingbus.base.inputs.logins import (
+    LOGINS,
     PASSWORD_IN_NAME_MESSAGE,
     PASSWORD_TOO_LONG_MESSAGE,
     is_password_too_long,
@@ -19,13 +21,11 @@ from kingbus.base.inputs.logins import (
 )
 from kingbus.base.inputs.places import Place
 from kingbus.base.inputs.units import parse_duration, parse_whole_seconds
-from kingbus.base.inputs.values import parse_integer
+from kingbus.base.inputs.values import parse_choice, parse_integer
 from kingbus.base.texts import is_valid_utf8
 from kingbus.cli.common.errors import UsageError, as_usage_error
 
 if TYPE_CHECKING:
-    from datetime import datetime, tzinfo
-
     from kingbus.base.security.secrets import Secret
 
 
@@ -80,9 +80,6 @@ def require_password(file: Path | None, variable: str) -> str:
 
 def parse_login_option(option: str, login: str) -> str:
     """Return the way to log in that `option` names. Raises UsageError."""
-    from kingbus.base.inputs.logins import LOGINS
-    from kingbus.base.inputs.values import parse_choice
-
     with as_usage_error(option):
         return parse_choice(login, LOGINS)
 

@@ -14,7 +14,7 @@ from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, TokenFileOption
 from kingbus.cli.common.outcomes import ExitCode
 from kingbus.cli.common.output import print_stderr, print_stdout
-from kingbus.cli.config.file import load_config_or_print_problems
+from kingbus.cli.config.file import find_machine_specific_warnings, load_config_or_print_problems
 
 
 def reload(admin: AdminUrlOption = DEFAULT_ADMIN_URL, token_file: TokenFileOption = None) -> None:
@@ -37,7 +37,6 @@ def check(
     The command also reads the tokens, passwords, certificates and keys that a starting node would read. It warns if the
     disk is too small for reserve-data-size, or if the node would start a new cluster by itself.
     """
-    from kingbus.cli.config.file import find_machine_specific_warnings
     from kingbus.daemon.config.credentials import find_user_file_warnings, read_credentials
 
     found = load_config_or_print_problems(file, joins=join, as_start=True)

@@ -1,9 +1,11 @@
 """`kingbus doctor`: finds problems of the cluster, with their causes and solutions."""
 
-from typing import TYPE_CHECKING, Annotated, Final
+from pathlib import Path
+from typing import Annotated, Final
 
 import typer
 
+from kingbus.admin.api.client import AdminApiError, CertificateError, NodeWaitingError
 from kingbus.admin.health.checks.failed_requests import build_unreachable_node_finding
 from kingbus.admin.health.checks.finding import (
     EXIT_CODE_BY_LEVEL,
@@ -28,6 +30,7 @@ from kingbus.admin.health.next_step import Plan, choose_next_step
 from kingbus.admin.health.report import ClusterHealthReport, list_connected_replicas
 from kingbus.admin.health.status_rows import build_replica_display_names, receiver_status_by_channel
 from kingbus.admin.health.verdict import DOWN, ClusterHealthVerdict, derive_cluster_verdict
+from kingbus.base.security.secrets import Secret
 from kingbus.cli import features
 from kingbus.cli.command_line import ServerExamination
 from kingbus.cli.common.connection import create_admin_client
@@ -49,11 +52,6 @@ from kingbus.cli.status import (
     judge_waiting_node,
     verdict_as_json,
 )
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from kingbus.base.security.secrets import Secret
 
 _REPLICA_HINT: Final = "with --replica-user NAME, doctor also checks what they have applied"
 _UNMEASURED_HINT: Final = "it is only configured so far. The relay warns if it sees the provider purge sooner"
@@ -105,8 +103,6 @@ def doctor(
     with 1 if a server is not ready for relaying, semi-sync, automatic failover or undo. What a managed source cannot
     offer does not count. It changes no server.
     """
-    from kingbus.admin.api.client import AdminApiError, CertificateError, NodeWaitingError
-
     secret = _read_replica_password(replica_user, password_file)
     if user is None and target_password_file is not None:
         raise UsageError("--target-password-file is for --as")
@@ -190,8 +186,6 @@ def _list_notes(report: ClusterHealthReport | None) -> list[str]:
 
 def _read_replica_password(user: str, file: Path | None) -> Secret | None:
     """Read the password of --replica-user; return None if that option is not given."""
-    from kingbus.base.security.secrets import Secret
-
     if not user:
         if file is not None:
             raise UsageError("--password-file is for --replica-user")
@@ -209,8 +203,6 @@ def _find_queries_as_login_problems(
     """Check the MySQL accounts under which the relay forwards users' SQL queries to the source (`--queries-as`). Return
     a problem for each account whose login the source refuses, and a list of the accounts that could not be checked.
     """
-    from kingbus.admin.api.client import AdminApiError
-
     try:
         with create_admin_client(admin, token_file) as api:
             logins = api.get_users_source_logins()

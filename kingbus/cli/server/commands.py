@@ -3,10 +3,11 @@ replicas, and `check` tests that port on all nodes.
 """
 
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import typer
 
+from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.base.api_types import StartServer
 from kingbus.base.texts import quote_sql_string
 from kingbus.cli.common.connection import create_admin_client
@@ -30,10 +31,6 @@ from kingbus.cli.common.output import (
     show_json,
     show_table,
 )
-
-if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminClient
-
 
 CHECK_TIMEOUT_SECONDS_MAX = 3600
 
@@ -110,8 +107,6 @@ def _is_cluster_user(api: AdminClient, user: str) -> bool:
     """Return whether the cluster has a cluster-wide user with this name and the host `%`. Return False if the API
     refuses the request.
     """
-    from kingbus.admin.api.client import AdminApiError
-
     try:
         users = api.get_users()
     except AdminApiError:
@@ -123,8 +118,6 @@ def _is_listener_admin(api: AdminClient, user: str) -> bool:
     """Return whether `user` is the login configured for this node's replica port (`kingbus server start --user`) and
     has the admin role. Return False if the admin API refuses the request.
     """
-    from kingbus.admin.api.client import AdminApiError
-
     try:
         node, users = api.get_status()["name"], api.get_users()
     except AdminApiError:

@@ -19,7 +19,12 @@ from kingbus.cli.common.output import print_stderr, print_stdout, show_fields, s
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.work_left import print_remaining_steps
 from kingbus.cli.storage import next_steps
-from kingbus.cluster.storage.errors import CorruptRecordError, DamagedDatabaseError, DirectoryInUseError
+from kingbus.cluster.storage.errors import (
+    CorruptRecordError,
+    DamagedDatabaseError,
+    DirectoryInUseError,
+    MissingEncryptionKeyError,
+)
 
 if TYPE_CHECKING:
     from kingbus.cluster.storage.directory import DataDirectory
@@ -98,7 +103,6 @@ def _verify_index_matches_raft_log(directory: DataDirectory, keys: Any) -> tuple
     Return the last Raft index applied to the database (None if there is no database), and a message if the check had to
     be skipped.
     """
-    from kingbus.cluster.storage.errors import MissingEncryptionKeyError
     from kingbus.cluster.storage.log import RaftLogStore
     from kingbus.cluster.storage.snapshot_files import can_rebuild_database
     from kingbus.cluster.storage.state_store import StateStore

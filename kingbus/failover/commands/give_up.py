@@ -3,10 +3,12 @@ regardless.
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from typing import Annotated, Any, Final
 
 import typer
 
+from kingbus.admin.api.client import AdminApiError, AdminClient
+from kingbus.base.api_types import EventData
 from kingbus.base.gtid_texts import join_arguments
 from kingbus.base.texts import escape_and_truncate, format_shell_arguments, quote_shell_word
 from kingbus.cli.binlog.event_rows import add_rows, format_decoded_rows
@@ -15,10 +17,6 @@ from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
 from kingbus.cli.common.outcomes import ask
 from kingbus.cli.common.output import format_table_cell, print_stdout
-
-if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminClient
-    from kingbus.base.api_types import EventData
 
 TRANSACTIONS_MAX: Final = 20
 _XA_DECISIONS: Final = ("XA COMMIT", "XA ROLLBACK")
@@ -114,8 +112,6 @@ def _print_lost_transactions(api: AdminClient, channel: str, gtids: str) -> None
 
 def _describe_transaction_changes(api: AdminClient, channel: str, found: dict[str, Any]) -> list[str]:
     """Return lines that show a transaction's statement and its first changed rows."""
-    from kingbus.admin.api.client import AdminApiError
-
     lines = [" ".join(found["statement"].split())] if found["statement"] else []
     if found["rows"] == 0 and found["kind"]:
         return lines

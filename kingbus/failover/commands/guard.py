@@ -4,6 +4,8 @@ source dies.
 
 import gc
 import os
+import socket
+import threading
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -15,6 +17,8 @@ from typing import Annotated, Final
 
 import typer
 
+from kingbus.admin.api.client import AdminApiError, NoReplyError
+from kingbus.admin.api.codes import WRONG_LOGIN
 from kingbus.base.errors import KingbusError
 from kingbus.base.files import folder_exists, path_exists, replace_file_atomically
 from kingbus.base.inputs.values import parse_comma_separated_list
@@ -41,6 +45,7 @@ from kingbus.failover.commands.shared import (
     read_replica_user_credentials,
     run_hook,
 )
+from kingbus.failover.shared.next_source import FailoverRequest
 
 _GARBAGE_COLLECTION_THRESHOLD = 700
 _CONNECT_RETRY_SECONDS = 1.0
@@ -89,16 +94,11 @@ def guard(
     This process (a guard) runs until it is stopped, needs semi-sync, and never accepts a loss of transactions. Several
     guards may run at once. A guard waits for accounts that do not exist yet.
     """
-    import socket
-    import threading
-
-    from kingbus.base.security.login_files import read_login_file
     from kingbus.failover.guard.home import MachineNote
     from kingbus.failover.guard.runner import Guard, GuardOptions
     from kingbus.failover.guard.start_watch import StartWatch, find_root
     from kingbus.failover.promotion.runner import PromotionOptions
     from kingbus.failover.rejoin.runner import RejoinOptions
-    from kingbus.failover.shared.next_source import FailoverRequest
 
     def report(line: str) -> None:
         text = add_channel_option_to_commands(line, channel)
@@ -157,9 +157,6 @@ def _connect_when_relay_is_up(
     stack: ExitStack, admin: str, token_file: Path | None, report: Callable[[str], None]
 ) -> ClusterConnection:
     """Connect to the admin API, waiting for the nodes to start and for the guard's account."""
-    from kingbus.admin.api.client import AdminApiError, NoReplyError
-    from kingbus.admin.api.codes import WRONG_LOGIN
-
     said = ""
     while True:
         try:

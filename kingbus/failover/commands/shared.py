@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import add_channel_option_to_commands
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
@@ -119,8 +120,6 @@ def run_hook(command: str, address: str) -> int:
     error, so that the output of `--json` stays parsable.
     """
     import subprocess
-
-    from kingbus.base.inputs.addresses import Address
 
     new = Address.parse(address)
     environment = {**os.environ, "NEW_SOURCE_HOST": new.host, "NEW_SOURCE_PORT": str(new.port)}

@@ -11,11 +11,13 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.base.api_types import BeginRecovery, PlanRecovery, RecoveryPlanData
 from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import DEFAULT_LISTENER_PORT, Address
 from kingbus.base.inputs.values import quote_unless_password
 from kingbus.base.progress import ApplyProgress
-from kingbus.base.texts import format_instance_seed_command
+from kingbus.base.texts import escape_and_truncate, format_instance_seed_command
 from kingbus.cli.common.connection import create_admin_client, require_gtids
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_table_patterns
@@ -44,9 +46,7 @@ from kingbus.recover.commands.options import (
 from kingbus.recover.commands.selection import format_utc_time
 
 if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminClient
     from kingbus.archive.backups.metadata import BackupContents
-    from kingbus.base.inputs.addresses import Address
     from kingbus.mysql.binlog.gtid import GtidSet
     from kingbus.recover.run.planning import RecoveryOptions
     from kingbus.recover.run.runner import PointInTimeRecovery
@@ -397,8 +397,6 @@ def _instructions_to_copy_tables_back(
     the restored server back to the source, and separately the cautions among them. Without --only, there
     are only cautions.
     """
-    from kingbus.admin.api.client import AdminApiError
-    from kingbus.base.inputs.addresses import Address
     from kingbus.recover.run.copy_back import (
         build_copy_back_commands,
         list_copy_back_warnings,
@@ -457,7 +455,6 @@ def _print_recovery_result(
     """Print the result of `kingbus recover run`: the GTID set that the restored server has reached, and what to do
     next. Warnings come last, where they are most likely to be read.
     """
-    from kingbus.base.texts import escape_and_truncate
     from kingbus.recover.plan.left_out import named
 
     names = named(recovery.planner.left_out)
@@ -526,7 +523,6 @@ def _fetch_newest_as_recovery_target(api: AdminClient, channel: str) -> tuple[Be
 
     The second value is a warning if the source may have newer transactions than the relay, and otherwise "".
     """
-    from kingbus.admin.api.client import AdminApiError
     from kingbus.recover.run.warnings import relay_behind_source_warning
 
     try:
@@ -541,8 +537,6 @@ def _fetch_newest_as_recovery_target(api: AdminClient, channel: str) -> tuple[Be
 
 
 def _parse_listener_address(text: str) -> Address:
-    from kingbus.base.inputs.addresses import DEFAULT_LISTENER_PORT, Address
-
     try:
         return Address.parse_user_input(text, port=DEFAULT_LISTENER_PORT)
     except ValueError as error:
@@ -563,7 +557,6 @@ def _read_backup_from_options(gtids: str | None, backup: Path | None, *, counts:
 
 
 def _print_omitted_transactions(plan: RecoveryPlanData, left_out: GtidSet) -> None:
-    from kingbus.base.texts import escape_and_truncate
     from kingbus.mysql.binlog.gtid import GtidSet
     from kingbus.recover.plan.left_out import named
     from kingbus.recover.run.warnings import gtids_depending_on_skipped

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
+from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.base.errors import KingbusError
 from kingbus.base.texts import quote_shell_words
 from kingbus.cli.common import option_values
@@ -34,7 +35,6 @@ from kingbus.recover.commands.selection import (
 )
 
 if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminClient
     from kingbus.relay.log.served_rows import ReadableBinlog
 
 
@@ -163,7 +163,6 @@ def _search_binlog_via_admin_api(
     """Search the binlog through a running node's admin API. Pass each streamed reply (a found transaction or a progress
     update) to `take`, and return the final summary. Raises UsageError for invalid search options.
     """
-    from kingbus.admin.api.client import AdminApiError
     from kingbus.recover.mistakes.finding import search_binlog
 
     try:

@@ -10,8 +10,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from kingbus.admin.api.client import AdminClient
 from kingbus.base.api_types import BeginRecovery
 from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import format_count_with_noun
 from kingbus.cli.common import option_values
 from kingbus.cli.common.errors import UsageError, as_usage_error
@@ -26,7 +28,6 @@ from kingbus.recover.commands.selection import (
 from kingbus.recover.mistakes.summary import SelectionSummary
 
 if TYPE_CHECKING:
-    from kingbus.admin.api.client import AdminClient
     from kingbus.mysql.binlog.gtid import GtidSet
     from kingbus.recover.run.target import RestoredServer
 
@@ -113,7 +114,6 @@ class TargetLogin:
 
     def opened(self) -> closing[RestoredServer]:
         """Return the server for a `with` block. The connection is opened on first use."""
-        from kingbus.base.inputs.addresses import Address
         from kingbus.recover.run.target import RestoredServer
 
         account, address = self._account, Address.parse(self._address)

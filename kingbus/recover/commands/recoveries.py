@@ -10,6 +10,8 @@ import typer
 
 from kingbus.base.api_types import RecoveryData
 from kingbus.base.errors import UnacceptedRiskError
+from kingbus.base.inputs.addresses import Address
+from kingbus.base.texts import escape_and_truncate
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_table_patterns
@@ -76,8 +78,6 @@ def begin(
             "--only needs --target, to check the patterns and the foreign keys",
             hint="if the server cannot be reached from here, add --unchecked",
         )
-    from kingbus.base.inputs.addresses import Address
-    from kingbus.base.texts import escape_and_truncate
     from kingbus.mysql.binlog.gtid import iter_gtid_strings
     from kingbus.mysql.servers.dialect import HOST_PLACEHOLDER, ReplicationSqlDialect
     from kingbus.recover.mistakes.data_migrations import ACCEPT_INEXACT_OPTION

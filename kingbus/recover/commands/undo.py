@@ -11,6 +11,7 @@ import typer
 
 from kingbus.admin.api.client import AdminClient
 from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import quote_shell_words
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import create_admin_client, require_gtids
@@ -151,7 +152,6 @@ def undo(
     if not (gtids or given):
         raise UsageError("name the transactions: by GTID, or by --from, --to, --table or --connection")
     named = parse_gtid_arguments(gtids, "GTID") if gtids else None
-    from kingbus.base.inputs.addresses import Address
     from kingbus.recover.mistakes.data_migrations import ACCEPT_DEPENDENT_CLI_FLAG, ACCEPT_INEXACT_OPTION
     from kingbus.recover.mistakes.history import StoredBinlogApiClient
     from kingbus.recover.mistakes.selection import TransactionSelection

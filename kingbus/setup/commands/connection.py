@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kingbus.base.errors import KingbusError
+from kingbus.base.inputs.addresses import SOURCE_PORT, Address
 from kingbus.base.inputs.values import parse_choice, quote_unless_password
 from kingbus.base.net import resolver
 from kingbus.base.texts import quote_shell_word, quote_shell_words
@@ -21,7 +22,6 @@ from kingbus.cli.common.option_values import read_token_option
 from kingbus.failover.commands.shared import working
 
 if TYPE_CHECKING:
-    from kingbus.base.inputs.addresses import Address
     from kingbus.base.security.secrets import ClusterKeyring
     from kingbus.mysql.servers.server import OperatorAccount
     from kingbus.setup.folder.site import Node, Site
@@ -44,7 +44,6 @@ def parse_until(text: str | None, *steps: str) -> str:
 
 
 def parse_proxy_bind(text: str) -> Address:
-    from kingbus.base.inputs.addresses import SOURCE_PORT, Address
     from kingbus.setup.folder.templates import PROXY_CHECK_PORT
 
     with as_usage_error("--proxy-bind:"):
