@@ -160,8 +160,7 @@ def _add_binlog_commands(line: Group) -> None:
         "source", "Set the source, protect it with semi-sync and guards, or promote a replica (failover)."
     )
     source.add("kingbus.cli.source.commands", "set:set_source password:change_password start stop")
-    source.add("kingbus.cli.source.commands", "accept-gap forget clear-incident status")
-    source.add("kingbus.cli.source.check", "check")
+    source.add("kingbus.cli.source.commands", "accept-gap forget clear-incident status check")
     source.list_in_help({"Inspect the source": "status check", "Pull from a source": "set start stop password"})
     source.list_in_help({"Change the primary": "forget", "Continue after a loss of data": "accept-gap clear-incident"})
     source.common_options["set"] = "--addr --user --password-file --start-from --tls --tls-ca"
@@ -177,8 +176,7 @@ def _add_binlog_commands(line: Group) -> None:
     replica.list_in_help({"Attach or give up a replica": "sql forget"})
 
     binlog = line.add_group("binlog", "List, search, export or purge the binlog files.")
-    binlog.add("kingbus.cli.binlog.commands", "list:list_files purge events")
-    binlog.add("kingbus.cli.binlog.export", "export")
+    binlog.add("kingbus.cli.binlog.commands", "list:list_files purge events export")
     binlog.list_in_help({"Look into the log": "list events", "Copy or delete files": "export purge"})
     binlog.common_options["export"] = "--to --from --until"
 

@@ -6,8 +6,8 @@ import typer
 
 from kingbus.cli.common import logins
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import ConfigFileOption, StoredLoginUrl, TokenFileOption
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.output import print_stdout
 from kingbus.cli.common.work_left import list_steps_for_replicas, print_remaining_steps
 from kingbus.cli.config.file import cluster_key_file_path, load_config_or_print_problems

@@ -18,12 +18,11 @@ from kingbus.base.api_types import AuthorityData
 from kingbus.base.files import path_exists
 from kingbus.base.security.secrets import Secret
 from kingbus.cli.common import logins
-from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.connection import is_http_url
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.logins import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.option_values import read_token_option
 from kingbus.cli.common.options import TokenFileOption
-from kingbus.cli.common.outcomes import ask, is_on_terminal
+from kingbus.cli.common.outcomes import UsageError, ask, is_on_terminal
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.cli.common.trust import build_admin_tls_settings
 from kingbus.cli.config.file import cluster_key_file_path, load_config_or_print_problems

@@ -21,12 +21,11 @@ from kingbus.base.net import resolver
 from kingbus.base.net.lookups import SLOW_SECONDS
 from kingbus.cli import features
 from kingbus.cli.command_line import Group
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.help_sections import add_help_sections
-from kingbus.cli.common.outcomes import ExitCode
+from kingbus.cli.common.outcomes import ExitCode, UsageError
 from kingbus.cli.common.output import print_stderr
-from kingbus.cli.common.target_tls import add_target_tls_options
-from kingbus.cli.common.trust import add_https_options, reset_https_options
+from kingbus.cli.common.target_tls import declare_target_tls_options
+from kingbus.cli.common.trust import add_options_beside, declare_https_options, reset_https_options
 
 _COMPLETION_ENV_VARIABLE = "_KINGBUS_COMPLETE"
 """The environment variable that a shell sets when it asks for tab completions."""
@@ -68,7 +67,9 @@ def build_command_tree(line: Group, *only: str) -> Any:
         rich_markup_mode=None,
     )
     command = _explain_failed_completion_install(typer.main.get_command(_add_members(app, line, only)))
-    return add_help_sections(add_https_options(add_target_tls_options(command)), line)
+    add_options_beside("--target-password-file", command, declare_target_tls_options)
+    add_options_beside("--token-file", command, declare_https_options)
+    return add_help_sections(command, line)
 
 
 def _add_members(app: typer.Typer, group: Group, only: tuple[str, ...]) -> typer.Typer:

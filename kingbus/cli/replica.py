@@ -19,9 +19,9 @@ from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtid
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import format_source_rejoin_command
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, PrintTlsOption, TokenFileOption
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.mysql.protocol.versions import parse_server_version
 

@@ -9,8 +9,8 @@ from typing import Annotated, Any
 
 import typer
 
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import SERVER_URL_FORMAT_TEXT, parse_server_url, reject_password_in_user_name
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.config.file import load_config_or_print_problems
 from kingbus.cli.source.options import parse_mode_option
 

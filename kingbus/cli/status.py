@@ -53,7 +53,6 @@ from kingbus.base.texts import quote_shell_word
 from kingbus.cli import features
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import format_source_status_fields
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import (
     ADMIN_URL_ENV_VARIABLE,
     DEFAULT_ADMIN_URL,
@@ -64,6 +63,7 @@ from kingbus.cli.common.options import (
     StoredLoginUrl,
     TokenFileOption,
 )
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_fields, show_json, show_table
 
 WATCH_INTERVAL_SECONDS = 2.0

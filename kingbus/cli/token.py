@@ -6,9 +6,9 @@ import typer
 
 from kingbus.base.api_types import CreateToken
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.output import print_stdout, report_change, show_json, show_table
 
 _TOKEN_TABLE_COLUMNS = {

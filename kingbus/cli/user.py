@@ -15,7 +15,6 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.logins import AWS_IAM_LOGIN
 from kingbus.base.texts import format_shell_arguments
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import (
     create_private_file,
     parse_login_option,
@@ -31,6 +30,7 @@ from kingbus.cli.common.options import (
     PasswordFileOption,
     TokenFileOption,
 )
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.output import print_stderr, print_stdout, report_change, show_json, show_table
 
 UserNameArgument = Annotated[

@@ -16,7 +16,7 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.security.authority import ClusterCertificateAuthority
 from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.cli.common.any_member import ClusterConnection
-from kingbus.cli.common.cluster_identity import fetch_cluster_identity
+from kingbus.cli.common.logins import fetch_cluster_identity
 from kingbus.cluster.storage.errors import DirectoryInUseError
 from kingbus.cluster.storage.pause import pause_node
 from tests.support import processes, skips

@@ -9,8 +9,8 @@ import typer
 
 from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, JsonOutputOption, TokenFileOption
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.output import print_stderr, report_change, show_table
 
 BackupNameArgument = Annotated[str, typer.Argument(metavar="NAME", help="Up to 64 characters without spaces.")]

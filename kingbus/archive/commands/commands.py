@@ -13,7 +13,6 @@ from kingbus.base.inputs.units import format_size
 from kingbus.base.texts import format_count_with_noun, quote_shell_word
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import ApiStatusData, drop_empty_fields, label_restore_summary_fields
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
@@ -21,6 +20,7 @@ from kingbus.cli.common.options import (
     JsonOutputOption,
     TokenFileOption,
 )
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.output import (
     print_prose,
     print_stderr,

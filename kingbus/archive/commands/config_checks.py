@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from kingbus.base.errors import ConfigProblem
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.outcomes import UsageError
 
 if TYPE_CHECKING:
     from kingbus.daemon.config import Config

@@ -27,7 +27,7 @@ from kingbus.archive.store import Store
 from kingbus.archive.stores.directory import DirectoryStore
 from kingbus.archive.stores.encrypting_store import EncryptingStore
 from kingbus.base.files import sync_directory
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.daemon.config.credentials import read_archive_keys
 

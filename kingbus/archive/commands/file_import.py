@@ -27,7 +27,7 @@ from kingbus.archive.store import Store
 from kingbus.base.files import make_directory_durably
 from kingbus.base.inputs.archive_locations import LOCATION_FORMS
 from kingbus.base.pb.command_pb2 import ReceiverSession
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.progress_bar import make_line_timer, show_progress_bar
 from kingbus.cli.config.file import load_config_or_print_problems

@@ -9,7 +9,7 @@ from typing import Any
 from pydantic import ValidationError
 
 from kingbus.base.errors import ConfigError
-from kingbus.cli.common.errors import UsageError, as_usage_error
+from kingbus.cli.common.outcomes import UsageError, as_usage_error
 from kingbus.cli.common.output import print_stderr
 from kingbus.cli.common.progress_bar import make_line_timer, show_progress_bar
 from kingbus.cli.config.file import load_config_or_print_problems

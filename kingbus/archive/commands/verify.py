@@ -22,7 +22,7 @@ from kingbus.archive.files.verify import (
 )
 from kingbus.archive.store import Store
 from kingbus.base.api_types import AcceptedGapData, ArchiveToVerifyData
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.config.file import load_config_or_print_problems
 from kingbus.daemon.config import AuthSection, TlsSection

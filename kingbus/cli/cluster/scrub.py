@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -120,7 +121,7 @@ class _ParallelNodeRequester:
         self._nodes = nodes
         self._pool = pool
 
-    def _request_from_all_nodes[Reply](self, request: Callable[[MemberAdminClient], Reply]) -> dict[str, Reply]:
+    def ask[Reply](self, request: Callable[[MemberAdminClient], Reply]) -> dict[str, Reply]:
         futures = {node.name: self._pool.submit(request, node) for node in self._nodes}
         answers = {}
         for name, future in futures.items():
@@ -132,20 +133,11 @@ class _ParallelNodeRequester:
                 raise kind(f"{name}: {error}", hint=error.hint) from error
         return answers
 
-    def fetch_statuses(self) -> dict[str, NodeStatusData | LogExtentData]:
-        return self._request_from_all_nodes(MemberAdminClient.fetch_extent)
-
-    def fetch_log_hashes(self, begin: int, end: int) -> dict[str, HashData]:
-        return self._request_from_all_nodes(lambda node: node.fetch_log_hash(begin, end))
-
-    def fetch_state_hashes(self, index: int) -> dict[str, StateHashData]:
-        return self._request_from_all_nodes(lambda node: node.fetch_state_hash(index))
-
 
 def _compare_logs_and_states(nodes: Sequence[MemberAdminClient], pool: ThreadPoolExecutor) -> dict[str, Any]:
     all_nodes = _ParallelNodeRequester(nodes, pool)
     state, differ = _compare_state_hashes(all_nodes)
-    views = all_nodes.fetch_statuses()
+    views = all_nodes.ask(MemberAdminClient.fetch_extent)
     first = max(view["first_index"] for view in views.values())
     through = min(view["applied_index"] for view in views.values())
     files = []
@@ -191,9 +183,9 @@ def _compare_log_range(
     at = begin
     while at <= end:
         try:
-            answers = all_nodes.fetch_log_hashes(at, end)
+            answers = all_nodes.ask(partial(MemberAdminClient.fetch_log_hash, begin=at, end=end))
         except RaftIndexUnavailableError:
-            first = max(view["first_index"] for view in all_nodes.fetch_statuses().values())
+            first = max(view["first_index"] for view in all_nodes.ask(MemberAdminClient.fetch_extent).values())
             if first <= at:
                 raise
             update(advance=min(first, end + 1) - at)
@@ -231,14 +223,14 @@ def _compare_state_hashes(all_nodes: _ParallelNodeRequester) -> tuple[str, list[
     """
     lead = 0
     for _ in range(STATE_COMPARISON_ATTEMPTS):
-        views = all_nodes.fetch_statuses()
+        views = all_nodes.ask(MemberAdminClient.fetch_extent)
         for problem in (each for view in views.values() for each in view.get("problems", ())):
             if problem["code"] == ProblemCode.LOGS_DIFFER:
                 # Members that refuse each other never reach the same index.
                 return problem["text"], [problem["text"]]
         index = max(view["applied_index"] for view in views.values()) + lead
         try:
-            found = all_nodes.fetch_state_hashes(index)
+            found = all_nodes.ask(partial(MemberAdminClient.fetch_state_hash, index=index))
         except ComparisonIncompleteError as error:
             # If a node had already applied entries beyond the chosen Raft index, choose an index further ahead next
             # time. If the nodes never reached the index, the write load has ended, so compare at the current index.

@@ -1,21 +1,25 @@
-"""Lets long-running commands switch to another member if the current member stops answering."""
+"""Lets long-running commands switch to another member if the current member stops answering, and repeat a request
+while a relay without GTIDs is looking for its place in a server's binary log.
+"""
 
 import threading
 import time
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
+from typing import Final
 
 from kingbus.admin.api.client import AdminApiError, AdminClient, raise_if_waiting
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
-from kingbus.admin.api.codes import CATCHING_UP
+from kingbus.admin.api.codes import CATCHING_UP, SEARCHING, SOURCE_BEHIND
 from kingbus.base.api_types import ClusterMemberData
 from kingbus.base.background import run_in_daemon_thread
 from kingbus.base.errors import KingbusError
 from kingbus.base.net import resolver
-from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.connection import create_admin_client
+from kingbus.cli.common.logins import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.output import print_stderr
 
 MEMBER_REQUEST_SECONDS_MAX = 3.0
@@ -24,6 +28,10 @@ _HEAD_START_SECONDS = 0.25
 """How long the present member may take to answer, before the others are asked too."""
 _BETTER_ANSWER_SECONDS = 0.5
 """Once a member has answered that it is not ready, how long the others may take to do better."""
+
+LEADERLESS_SECONDS_MAX: Final = 60.0
+"""How long a search waits for the next leader, which begins it again."""
+_SEARCH_PAUSE_SECONDS: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,3 +206,39 @@ class LazyClusterConnection:
 
     def switch_member(self) -> bool:
         return self._member().switch_member()
+
+
+class ServerBehindError(KingbusError):
+    """The new source has not caught up in time. The relay keeps replicating from its current source."""
+
+
+def repeat_while_searching[T](
+    member: ClusterConnection,
+    ask: Callable[[AdminClient, bool], T],
+    report: Callable[[str], None],
+    *,
+    catch_up_seconds: float = 0.0,
+) -> T:
+    """Return the reply to `ask`, whose second argument says whether it is a repetition.
+
+    A server that is behind gets `catch_up_seconds`. Raises ServerBehindError after those, or AdminApiError.
+    """
+    began, heard_at, said = time.monotonic(), None, ""
+    while True:
+        try:
+            return ask(member.api, heard_at is not None)
+        except AdminApiError as error:
+            now = time.monotonic()
+            if error.code == SOURCE_BEHIND and 0 < catch_up_seconds <= now - began:
+                raise ServerBehindError(f"nothing has changed: {error}", hint=error.hint) from error
+            if error.code == SEARCHING or (error.code == SOURCE_BEHIND and catch_up_seconds):
+                heard_at = now
+            elif not (
+                heard_at is not None
+                and now - heard_at < LEADERLESS_SECONDS_MAX
+                and error.prepare_retry(member.switch_member)
+            ):
+                raise
+            if said != str(error):
+                report(said := str(error))
+        time.sleep(_SEARCH_PAUSE_SECONDS)

@@ -16,10 +16,10 @@ from kingbus.base.inputs.values import quote_unless_password
 from kingbus.base.net import resolver
 from kingbus.base.texts import quote_shell_word
 from kingbus.cli.common import logins
-from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.logins import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.option_values import read_token_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, GuessedUrl, StoredLoginUrl
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.trust import build_admin_tls_settings, current_https_options, has_ca_option
 
 if TYPE_CHECKING:

@@ -1,7 +1,12 @@
-"""Stores the logins of `kingbus login`: each cluster's admin URLs, its certificate authority and the credentials.
+"""Stores the logins of `kingbus login`: each cluster's admin URLs, its identity, its certificate authority and the
+credentials.
 
 They are in one JSON file that only its owner may read, in `$XDG_CONFIG_HOME/kingbus` or `~/.config/kingbus`. Commands
 without a URL use the latest login.
+
+Before the CLI sends a node any credentials, it finds out which cluster the node belongs to. This uses a random identity
+that each cluster generates. Cluster ids and member ids are not unique enough: they are derived from the configuration,
+so clusters created from the same configuration share them.
 """
 
 import json
@@ -15,15 +20,57 @@ from urllib.parse import urlsplit
 
 from kingbus.base.files import replace_file_atomically
 from kingbus.base.security.file_permissions import is_private_file, make_private_hint
-from kingbus.cli.common.cluster_identity import ClusterIdentity
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.outcomes import UsageError
 
 if TYPE_CHECKING:
+    from kingbus.admin.api.client import AdminClient
     from kingbus.base.api_types import MemberData
+
 
 LOGINS_FILE_NAME = "logins.json"
 LOGINS_PATH_ENV_VARIABLE = "KINGBUS_LOGINS"
 _OTHER_FILE_HINT = f"set {LOGINS_PATH_ENV_VARIABLE} to a file that this user can write, for this and later commands"
+
+IDENTITY_REQUEST_SECONDS_MAX = 3.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterIdentity:
+    """The values that tell one kingbus cluster from another: a random id that the cluster generated (`drawn`), and the
+    fingerprint of its certificate authority. Each is empty if unknown.
+    """
+
+    drawn: str = ""
+    fingerprint: str = ""
+
+    def is_same_cluster(self, other: ClusterIdentity) -> bool | None:
+        """Return whether both identities belong to the same cluster, or None if that cannot be determined.
+
+        A cluster has no random id until its first leader draws one, only the CA fingerprint. Equal fingerprints prove
+        a match, but different fingerprints prove nothing, because the CA changes when the cluster key is rotated.
+        """
+        if self.drawn and other.drawn:
+            return self.drawn == other.drawn
+        return True if self.fingerprint and self.fingerprint == other.fingerprint else None
+
+
+def fetch_cluster_identity(api: AdminClient, *, seconds: float = IDENTITY_REQUEST_SECONDS_MAX) -> ClusterIdentity:
+    """Ask a node, without sending credentials, for its cluster's random id and CA fingerprint. An HTTP error gives an
+    empty identity.
+
+    Raises AdminApiError only if the node does not answer.
+    """
+    from kingbus.admin.api.client import AdminApiError
+
+    try:
+        reply = api.ask_without_token("/authority", seconds=seconds)
+    except AdminApiError as error:
+        if not error.status:
+            raise
+        return ClusterIdentity()
+    if not isinstance(reply, dict):
+        return ClusterIdentity()
+    return ClusterIdentity(drawn=str(reply.get("identity") or ""), fingerprint=str(reply.get("fingerprint") or ""))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -19,7 +19,7 @@ from kingbus.base.background import run_in_daemon_thread
 from kingbus.base.problems import CLOCK_CUTS_OFF_SECONDS
 from kingbus.base.texts import quote_shell_word
 from kingbus.cli.common import logins
-from kingbus.cli.common.cluster_identity import ClusterIdentity, fetch_cluster_identity
+from kingbus.cli.common.logins import ClusterIdentity, fetch_cluster_identity
 from kingbus.cli.common.output import print_stderr
 
 GREET_SECONDS_MAX = 3.0

@@ -11,8 +11,8 @@ import typer
 
 from kingbus.base.inputs.addresses import DEFAULT_LISTENER_PORT, SOURCE_PORT, Address
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import password, reject_password_in_user_name
+from kingbus.cli.common.outcomes import UsageError, as_usage_error
 from kingbus.cli.common.target_tls import build_database_login_tls_policy
 
 if TYPE_CHECKING:

@@ -23,7 +23,7 @@ from kingbus.base.inputs.places import Place
 from kingbus.base.inputs.units import parse_duration, parse_whole_seconds
 from kingbus.base.inputs.values import parse_choice, parse_integer
 from kingbus.base.texts import is_valid_utf8
-from kingbus.cli.common.errors import UsageError, as_usage_error
+from kingbus.cli.common.outcomes import UsageError, as_usage_error
 
 if TYPE_CHECKING:
     from kingbus.base.security.secrets import Secret

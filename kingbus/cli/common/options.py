@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from kingbus.cli.common import logins
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.outcomes import UsageError
 
 DEFAULT_ADMIN_URL = "http://127.0.0.1:9595"
 ADMIN_URL_ENV_VARIABLE = "KINGBUS_ADMIN"

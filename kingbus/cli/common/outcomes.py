@@ -1,15 +1,31 @@
-"""Defines the exit codes of all commands, and the one way in which a command asks before it acts.
+"""Defines the exit codes of all commands, the exception for invalid usage, and the one way in which a command asks
+before it acts.
 
 A question is for a step that may well be meant, such as following a plan. A loss or a wrong result that the command
 knows of is never asked about: it raises `UnacceptedRiskError`, on a terminal too.
 """
 
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from enum import IntEnum
 
 import typer
 
 from kingbus.base.errors import KingbusError
+
+
+class UsageError(KingbusError):
+    """The command was given invalid arguments or options. The program exits with code 2."""
+
+
+@contextmanager
+def as_usage_error(prefix: str, kind: type[Exception] = ValueError) -> Iterator[None]:
+    """Turn an error of this `kind` into a UsageError, with its message after `prefix`, which names the option."""
+    try:
+        yield
+    except kind as error:
+        raise UsageError(f"{prefix} {error}") from None
 
 
 class ExitCode(IntEnum):

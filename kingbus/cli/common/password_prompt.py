@@ -20,7 +20,7 @@ from kingbus.base.background import run_in_daemon_thread
 from kingbus.base.errors import KingbusError
 from kingbus.base.security.secrets import Secret
 from kingbus.base.texts import escape_to_one_line
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.mysql.servers.errors import ServerRefusedError
 from kingbus.mysql.servers.server import OperatorAccount
 

@@ -13,12 +13,8 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from kingbus.base.errors import KingbusError
-from kingbus.cli.common.errors import UsageError, as_usage_error
-from kingbus.cli.common.trust import (
-    add_options_beside,
-    make_value_storing_option_factory,
-    read_ca_certificates,
-)
+from kingbus.cli.common.outcomes import UsageError, as_usage_error
+from kingbus.cli.common.trust import make_value_storing_option_factory, read_ca_certificates
 
 if TYPE_CHECKING:
     from kingbus.mysql.servers.login_policy import LoginPolicy
@@ -39,7 +35,6 @@ class _TargetTlsOptions:
 
 _current_tls_options = _TargetTlsOptions()
 _recording_option = make_value_storing_option_factory(_current_tls_options)
-_option_template_app = typer.Typer(add_completion=False)
 
 
 def _record_mode(context: typer.Context, value: str | None) -> str | None:
@@ -47,8 +42,7 @@ def _record_mode(context: typer.Context, value: str | None) -> str | None:
     return value
 
 
-@_option_template_app.command()
-def _options(
+def declare_target_tls_options(
     target_tls: Annotated[
         str | None,
         typer.Option(
@@ -69,16 +63,9 @@ def _options(
         ),
     ] = None,
 ) -> None:
-    """Declare --target-tls and --target-tls-ca on a dummy typer command, from which they are copied to the real
-    commands. This function is never called.
+    """Declare --target-tls and --target-tls-ca for `add_options_beside`. Every subcommand that logs in to MySQL servers
+    gets them, which is recognized by its --target-password-file option. This function is never called.
     """
-
-
-def add_target_tls_options(command: Any) -> Any:
-    """Add --target-tls and --target-tls-ca to every subcommand that logs in to MySQL servers, which is recognized by
-    its --target-password-file option.
-    """
-    return add_options_beside("--target-password-file", command, typer.main.get_command(_option_template_app).params)
 
 
 def build_database_login_tls_policy() -> LoginPolicy:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from kingbus.base.files import path_exists
-from kingbus.cli.common.errors import UsageError, as_usage_error
+from kingbus.cli.common.outcomes import UsageError, as_usage_error
 
 if TYPE_CHECKING:
     from kingbus.admin.api.client_tls import ClientTls
@@ -49,11 +49,9 @@ def make_value_storing_option_factory(record: object) -> Callable[..., Any]:
 
 _current_https_values = _HttpsOptions()
 _recording_option = make_value_storing_option_factory(_current_https_values)
-_option_template_app = typer.Typer(add_completion=False)
 
 
-@_option_template_app.command()
-def _options(
+def declare_https_options(
     ca: Annotated[
         Path | None,
         _recording_option(
@@ -69,8 +67,8 @@ def _options(
         _recording_option("--key", envvar="KINGBUS_KEY", help="The key of --cert (default: in the same file)."),
     ] = None,
 ) -> None:
-    """Declare --ca, --cert and --key on a dummy typer command, from which they are copied to the real commands. This
-    function is never called.
+    """Declare --ca, --cert and --key for `add_options_beside`. Every subcommand that uses the admin API gets them,
+    which is recognized by its --token-file option. This function is never called.
     """
 
 
@@ -84,20 +82,16 @@ def reset_https_options() -> None:
     _current_https_values.ca = _current_https_values.cert = _current_https_values.key = None
 
 
-def add_https_options(command: Any) -> Any:
-    """Add --ca, --cert and --key to every subcommand that uses the admin API, which is recognized by its --token-file
-    option.
-    """
-    return add_options_beside("--token-file", command, typer.main.get_command(_option_template_app).params)
-
-
-def add_options_beside(option: str, command: Any, options: list[Any]) -> Any:
-    """Add `options` to the command and to all its subcommands, wherever `option` is among their own."""
-    if any(option in each.opts for each in command.params):
-        command.params.extend(options)
-    for each in getattr(command, "commands", {}).values():
-        add_options_beside(option, each, options)
-    return command
+def add_options_beside(option: str, command: Any, declare: Callable[..., None]) -> None:
+    """Add the options of `declare` to the command and to all its subcommands, wherever `option` is among their own."""
+    template = typer.Typer(add_completion=False)
+    template.command()(declare)
+    options, left = typer.main.get_command(template).params, [command]
+    while left:
+        each = left.pop()
+        if any(option in parameter.opts for parameter in each.params):
+            each.params.extend(options)
+        left.extend(getattr(each, "commands", {}).values())
 
 
 def replace_ca_option(file: Path) -> None:

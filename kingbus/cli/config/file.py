@@ -16,7 +16,7 @@ from kingbus.base.files import folder_exists
 from kingbus.base.inputs.units import format_size
 from kingbus.base.texts import format_count_with_noun
 from kingbus.cli import features
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.output import print_stderr
 
 if TYPE_CHECKING:

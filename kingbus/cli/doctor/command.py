@@ -34,7 +34,6 @@ from kingbus.base.security.secrets import Secret
 from kingbus.cli import features
 from kingbus.cli.command_line import ServerExamination
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.operator_login import TargetPasswordFileOption, build_operator_account, iter_recorded_servers
 from kingbus.cli.common.option_values import password, reject_password_in_user_name
 from kingbus.cli.common.options import (
@@ -44,6 +43,7 @@ from kingbus.cli.common.options import (
     PasswordFileOption,
     TokenFileOption,
 )
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_json
 from kingbus.cli.status import (
     connection_options,

@@ -12,7 +12,6 @@ from kingbus.base.api_types import StartServer
 from kingbus.base.texts import quote_sql_string
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import format_listener_status_fields
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_duration_option, require_password
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
@@ -22,7 +21,7 @@ from kingbus.cli.common.options import (
     PasswordFileOption,
     TokenFileOption,
 )
-from kingbus.cli.common.outcomes import ExitCode
+from kingbus.cli.common.outcomes import ExitCode, UsageError
 from kingbus.cli.common.output import (
     format_channel_suffix,
     print_stderr,

@@ -29,8 +29,8 @@ from kingbus.base.inputs.addresses import Address
 from kingbus.base.net.resolver import describe_attempt
 from kingbus.base.pb.command_pb2 import TlsOptions
 from kingbus.base.security.secrets import Secret
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import reject_password_in_user_name
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.output import format_channel_suffix, print_prose, show_table
 from kingbus.mysql.binlog.event_types import TRANSACTION_START_TYPES, EventType
 from kingbus.mysql.servers.wire.driver import (

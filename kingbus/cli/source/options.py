@@ -7,8 +7,8 @@ import typer
 
 from kingbus.base.inputs.logins import AWS_IAM_LOGIN, choose_aws_region
 from kingbus.base.inputs.values import SOURCE_REPLICATION_MODES, parse_choice
-from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import password
+from kingbus.cli.common.outcomes import UsageError, as_usage_error
 
 ReplicationModeOption = Annotated[
     str | None,

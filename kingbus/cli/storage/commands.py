@@ -12,9 +12,8 @@ from kingbus.base.files import path_exists
 from kingbus.base.inputs.units import format_size
 from kingbus.cli.common.connection import create_admin_client
 from kingbus.cli.common.descriptions import label_restore_summary_fields
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.options import ClusterKeyFileOption, JsonOutputOption, TokenFileOption
-from kingbus.cli.common.outcomes import is_on_terminal
+from kingbus.cli.common.outcomes import UsageError, is_on_terminal
 from kingbus.cli.common.output import print_stderr, print_stdout, show_fields, show_json
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.work_left import print_remaining_steps

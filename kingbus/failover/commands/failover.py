@@ -11,9 +11,8 @@ import typer
 from kingbus.base.api_types import CandidateData, FailoverData
 from kingbus.base.errors import KingbusError
 from kingbus.base.texts import add_channel_option_to_commands, quote_shell_word, quote_shell_words
-from kingbus.cli.common.any_member import ClusterConnection
+from kingbus.cli.common.any_member import ClusterConnection, ServerBehindError, repeat_while_searching
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.operator_login import build_operator_account, parse_address_option
 from kingbus.cli.common.option_values import parse_duration_option, parse_place_option
 from kingbus.cli.common.options import (
@@ -23,7 +22,7 @@ from kingbus.cli.common.options import (
     JsonOutputOption,
     TokenFileOption,
 )
-from kingbus.cli.common.outcomes import ExitCode
+from kingbus.cli.common.outcomes import ExitCode, UsageError
 from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_json, show_table
 from kingbus.failover.commands.shared import (
     OperatorPasswordFileOption,
@@ -400,7 +399,6 @@ def _switch_relay(
 
     `given` has the options that a node does not know, and so cannot repeat in its advice.
     """
-    from kingbus.cli.common.place_search import ServerBehindError, repeat_while_searching
     from kingbus.failover.shared.loop import SourceSwitchTimeoutError
 
     def report(line: str) -> None:

@@ -13,9 +13,8 @@ from kingbus.base.gtid_texts import join_arguments
 from kingbus.base.texts import escape_and_truncate, format_shell_arguments, quote_shell_word
 from kingbus.cli.binlog.event_rows import add_rows, format_decoded_rows
 from kingbus.cli.common.connection import create_admin_client, require_gtids
-from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
-from kingbus.cli.common.outcomes import ask
+from kingbus.cli.common.outcomes import UsageError, as_usage_error, ask
 from kingbus.cli.common.output import format_table_cell, print_stdout
 
 TRANSACTIONS_MAX: Final = 20

@@ -26,7 +26,6 @@ from kingbus.base.security.login_files import read_login_file
 from kingbus.base.texts import add_channel_option_to_commands
 from kingbus.cli.common import trust
 from kingbus.cli.common.any_member import MEMBER_REQUEST_SECONDS_MAX, ClusterConnection
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.operator_login import (
     AdminUserOption,
     TargetPasswordFileOption,
@@ -35,6 +34,7 @@ from kingbus.cli.common.operator_login import (
 )
 from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.output import print_prose
 from kingbus.failover.commands.failover import DEFAULT_PROMOTE_WAIT_SECONDS
 from kingbus.failover.commands.shared import (

@@ -17,13 +17,13 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.base.texts import escape_and_truncate, format_count_with_noun, format_proxy_advice
 from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.operator_login import (
     AdminUserOption,
     TargetPasswordFileOption,
     build_operator_account,
     parse_address_option,
 )
+from kingbus.cli.common.option_values import parse_table_patterns
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
     AdminUrlOption,
@@ -31,7 +31,7 @@ from kingbus.cli.common.options import (
     JsonOutputOption,
     TokenFileOption,
 )
-from kingbus.cli.common.outcomes import ExitCode
+from kingbus.cli.common.outcomes import ExitCode, UsageError
 from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_json, show_table
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.failover.commands.shared import (
@@ -332,14 +332,12 @@ def verify(
     events differ or were not compared. A suspect server then stays so if its tables are defined differently, or if a
     replication filter has made it suspect.
     """
-    from kingbus.base.inputs.table_patterns import TablePatterns
     from kingbus.failover.verify.comparison import DataComparison, VerifyOptions
     from kingbus.failover.verify.runner import ServerDataComparison
 
     if no_cluster and not against:
         raise UsageError("--no-cluster needs --against with the primary")
-    with as_usage_error("--tables"):
-        patterns = str(TablePatterns.parse(",".join(tables))) if tables else ""
+    patterns = ",".join(parse_table_patterns("--tables", tables))
     if not no_cluster:
         server = spell_as_recorded(server, admin, token_file, channel)
         against = spell_as_recorded(against, admin, token_file, channel)

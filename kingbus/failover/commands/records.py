@@ -12,11 +12,10 @@ import typer
 from kingbus.base.inputs.values import parse_choice
 from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.operator_login import build_operator_account
 from kingbus.cli.common.option_values import parse_duration_option
 from kingbus.cli.common.options import DEFAULT_ADMIN_URL, AdminUrlOption, ChannelOption, TokenFileOption
-from kingbus.cli.common.outcomes import ExitCode
+from kingbus.cli.common.outcomes import ExitCode, UsageError, as_usage_error
 from kingbus.cli.common.output import format_channel_suffix, print_stdout
 from kingbus.failover.commands.shared import OperatorPasswordFileOption, show_notes, working
 

@@ -9,7 +9,6 @@ import typer
 from kingbus.base.inputs.values import parse_choice
 from kingbus.base.texts import add_channel_option_to_commands
 from kingbus.cli.common.any_member import ClusterConnection, LazyClusterConnection
-from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.operator_login import (
     AdminUserOption,
     TargetPasswordFileOption,
@@ -24,6 +23,7 @@ from kingbus.cli.common.options import (
     LazyAdminUrlOption,
     TokenFileOption,
 )
+from kingbus.cli.common.outcomes import UsageError, as_usage_error
 from kingbus.cli.common.output import print_stderr, print_stdout
 from kingbus.failover.commands.shared import (
     NonSourceServerArgument,

@@ -14,13 +14,9 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import add_channel_option_to_commands
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError
-from kingbus.cli.common.operator_login import (
-    build_operator_account,
-    parse_address_option,
-)
+from kingbus.cli.common.operator_login import build_operator_account, parse_address_option
 from kingbus.cli.common.option_values import password, reject_password_in_user_name
-from kingbus.cli.common.outcomes import ExitCode
+from kingbus.cli.common.outcomes import ExitCode, UsageError
 from kingbus.cli.common.output import print_stderr
 
 if TYPE_CHECKING:

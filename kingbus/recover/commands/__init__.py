@@ -1,8 +1,7 @@
 """Implements `kingbus recover`: point-in-time recovery of a restored backup, and undoing transactions on the source.
 
-`commands` has `recover plan` and `recover run`, with their options in `options`. `recoveries` has `recover begin`,
-`list` and `remove`, for attaching a restored server by hand. `undo` has `recover undo`, and `find` has
-`kingbus binlog find`. `selection` has the options that select transactions, and a summary of the selection.
+`commands` has `recover plan` and `recover run`. `recoveries` has `recover begin`, `list` and `remove`, for attaching a
+restored server by hand. `undo` has `recover undo`, and `find` has `kingbus binlog find`. They share `options`.
 """
 
 from typing import TYPE_CHECKING, Final

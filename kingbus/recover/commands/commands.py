@@ -19,7 +19,6 @@ from kingbus.base.inputs.values import quote_unless_password
 from kingbus.base.progress import ApplyProgress
 from kingbus.base.texts import escape_and_truncate, format_instance_seed_command
 from kingbus.cli.common.connection import create_admin_client, require_gtids
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_table_patterns
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
@@ -28,7 +27,7 @@ from kingbus.cli.common.options import (
     JsonOutputOption,
     TokenFileOption,
 )
-from kingbus.cli.common.outcomes import ExitCode
+from kingbus.cli.common.outcomes import ExitCode, UsageError
 from kingbus.cli.common.output import print_prose, print_stderr, print_stdout, show_fields, show_json
 from kingbus.cli.common.progress_bar import make_line_timer, show_progress_bar
 from kingbus.recover.commands import options as shared
@@ -38,12 +37,12 @@ from kingbus.recover.commands.options import (
     format_exactness_verdict,
     format_proof,
     format_transactions_since,
+    format_utc_time,
     is_read_by_script,
     parse_gtid_set_option,
     parse_recovery_target_options,
     warn_if_inexact,
 )
-from kingbus.recover.commands.selection import format_utc_time
 
 if TYPE_CHECKING:
     from kingbus.archive.backups.metadata import BackupContents

@@ -11,7 +11,6 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.texts import quote_shell_words
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_time_option, require_data_dir_with_key_file
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
@@ -22,11 +21,11 @@ from kingbus.cli.common.options import (
     TokenFileOption,
     is_explicit_admin_url,
 )
-from kingbus.cli.common.outcomes import ExitCode
+from kingbus.cli.common.outcomes import ExitCode, UsageError
 from kingbus.cli.common.output import print_stderr, print_stdout, report_change, show_json, show_table
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.trust import current_https_options
-from kingbus.recover.commands.selection import (
+from kingbus.recover.commands.options import (
     ConnectionIdOption,
     FromTimeOption,
     TableFilterOption,

@@ -13,7 +13,6 @@ from kingbus.base.errors import UnacceptedRiskError
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import escape_and_truncate
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_table_patterns
 from kingbus.cli.common.options import (
     DEFAULT_ADMIN_URL,
@@ -23,14 +22,10 @@ from kingbus.cli.common.options import (
     PrintTlsOption,
     TokenFileOption,
 )
-from kingbus.cli.common.outcomes import ExitCode
+from kingbus.cli.common.outcomes import ExitCode, UsageError
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json, show_table
 from kingbus.recover.commands import options as shared
-from kingbus.recover.commands.options import (
-    OmittedTransactions,
-    TargetLogin,
-    parse_recovery_target_options,
-)
+from kingbus.recover.commands.options import OmittedTransactions, TargetLogin, parse_recovery_target_options
 
 RECOVERY_TABLE_COLUMNS = {"name": "NAME", "time": "ENDS AT", "file": "FILE", "position": "POS", "expires": "EXPIRES"}
 _TABLE_PATTERNS_UNCHECKED_WARNING = (

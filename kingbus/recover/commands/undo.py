@@ -15,7 +15,6 @@ from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import quote_shell_words
 from kingbus.cli.common import option_values
 from kingbus.cli.common.connection import create_admin_client, require_gtids
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.operator_login import build_operator_account, iter_recorded_servers
 from kingbus.cli.common.option_values import SERVER_URL_FORMAT_TEXT
 from kingbus.cli.common.options import (
@@ -26,26 +25,24 @@ from kingbus.cli.common.options import (
     TokenFileOption,
     is_explicit_admin_url,
 )
-from kingbus.cli.common.outcomes import ExitCode
+from kingbus.cli.common.outcomes import ExitCode, UsageError
 from kingbus.cli.common.output import print_stderr, print_stdout, show_json, show_table
 from kingbus.cli.common.progress_bar import show_progress_bar
 from kingbus.cli.common.trust import current_https_options
 from kingbus.recover.commands.options import (
     AcceptInexactOption,
-    format_exactness_verdict,
-    format_proof,
-    format_transactions_since,
-    parse_login,
-    warn_if_inexact,
-)
-from kingbus.recover.commands.selection import (
     ConnectionIdOption,
     FromTimeOption,
     TableFilterOption,
     ToTimeOption,
     build_binlog_search_conditions,
+    format_exactness_verdict,
+    format_proof,
     format_selection_summary,
+    format_transactions_since,
     parse_gtid_arguments,
+    parse_login,
+    warn_if_inexact,
 )
 from kingbus.recover.undo.reports import UndoReport, format_row_count
 

@@ -20,8 +20,8 @@ from kingbus.base.inputs.archive_locations import (
     parse_endpoint,
 )
 from kingbus.base.inputs.text_files import TextFileError, read_normalized_text_file
-from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.option_values import password
+from kingbus.cli.common.outcomes import UsageError, as_usage_error
 from kingbus.cli.common.trust import read_ca_certificates
 from kingbus.daemon.config.credentials import S3_ACCESS_KEY_ENV_VARIABLE, S3_SECRET_KEY_ENV_VARIABLE
 from kingbus.setup.folder import bundle

@@ -16,9 +16,9 @@ from kingbus.base.inputs.values import parse_choice, quote_unless_password
 from kingbus.base.net import resolver
 from kingbus.base.texts import quote_shell_word, quote_shell_words
 from kingbus.cli.common import logins
-from kingbus.cli.common.cluster_identity import fetch_cluster_identity
-from kingbus.cli.common.errors import UsageError, as_usage_error
+from kingbus.cli.common.logins import fetch_cluster_identity
 from kingbus.cli.common.option_values import read_token_option
+from kingbus.cli.common.outcomes import UsageError, as_usage_error
 from kingbus.failover.commands.shared import working
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ import typer
 from kingbus.base.background import run_in_daemon_thread
 from kingbus.base.errors import ConfigError
 from kingbus.base.files import path_exists
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.output import print_stderr, print_stdout
 
 if TYPE_CHECKING:

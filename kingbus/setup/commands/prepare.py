@@ -10,7 +10,6 @@ from kingbus.base.inputs.addresses import Address
 from kingbus.base.inputs.logins import AWS_IAM_LOGIN
 from kingbus.base.inputs.units import format_size, parse_size
 from kingbus.base.net import resolver
-from kingbus.cli.common.errors import UsageError, as_usage_error
 from kingbus.cli.common.operator_login import (
     AdminUserOption,
     TargetPasswordFileOption,
@@ -18,6 +17,7 @@ from kingbus.cli.common.operator_login import (
     parse_address_option,
 )
 from kingbus.cli.common.option_values import parse_login_option
+from kingbus.cli.common.outcomes import UsageError, as_usage_error
 from kingbus.cli.common.output import print_stdout
 from kingbus.cli.common.trust import read_ca_certificates
 from kingbus.cli.source.options import AwsRegionOption, LoginOption, check_aws_region_option

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.operator_login import (
     AdminUserOption,
     TargetPasswordFileOption,
@@ -17,6 +16,7 @@ from kingbus.cli.common.operator_login import (
     parse_address_option,
 )
 from kingbus.cli.common.options import TokenFileOption
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.common.output import print_stdout
 from kingbus.cli.common.trust import read_ca_certificates
 from kingbus.setup.commands import connection

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.replica import _build_change_source_statements, _find_attach_warnings
 
 NODES = [{"host": "10.0.0.1", "port": 3390}]

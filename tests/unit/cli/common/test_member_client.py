@@ -16,9 +16,8 @@ from kingbus.admin.api.client import AdminApiError, NoReplyError, UntrustedError
 from kingbus.admin.api.codes import CATCHING_UP
 from kingbus.cli.common import any_member, logins, member_client
 from kingbus.cli.common.any_member import ClusterConnection
-from kingbus.cli.common.cluster_identity import ClusterIdentity
 from kingbus.cli.common.connection import create_admin_client
-from kingbus.cli.common.logins import StoredClusterLogin, StoredClusterLogins
+from kingbus.cli.common.logins import ClusterIdentity, StoredClusterLogin, StoredClusterLogins
 from kingbus.cli.common.options import StoredLoginUrl
 from tests.support.admin.running_api import RunningApi
 

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from kingbus.admin.api.client import AdminApiError
-from kingbus.cli.common.cluster_identity import ClusterIdentity
 from kingbus.cli.common.connection import create_admin_client
+from kingbus.cli.common.logins import ClusterIdentity
 from kingbus.cli.common.output import print_stderr, print_stdout, show_fields
 
 

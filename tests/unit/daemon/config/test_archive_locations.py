@@ -14,7 +14,7 @@ from kingbus.archive.commands.encryption import open_archive_from_options
 from kingbus.archive.commands.restore import copy_config_with_archive_location
 from kingbus.archive.stores.azure_login import choose_login
 from kingbus.base.inputs.archive_locations import AZURE, GCS, ArchiveLocation
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.cli.config.file import find_startup_problems
 from kingbus.daemon import config
 from kingbus.daemon.config.credentials import read_credentials

@@ -10,8 +10,8 @@ from kingbus.admin.members.models import AddMember, RemoveMember, ReplaceMember,
 from kingbus.base.inputs.addresses import INVALID_HOST_MESSAGE, is_valid_host
 from kingbus.base.membership.member import normalize_url
 from kingbus.base.pb.command_pb2 import SourceConfig
-from kingbus.cli.common.errors import UsageError
 from kingbus.cli.common.option_values import parse_server_url
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.daemon import config
 from tests.support.config_files import MINIMAL, problems
 

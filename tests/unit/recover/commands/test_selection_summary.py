@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.recover.commands.selection import format_selection_summary
+from kingbus.recover.commands.options import format_selection_summary
 from kingbus.recover.mistakes.summary import SelectionSummary
 
 

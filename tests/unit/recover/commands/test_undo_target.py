@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.recover.commands.options import parse_login
 
 

@@ -7,12 +7,11 @@ from typing import Any
 import pytest
 
 from kingbus.base.inputs.addresses import Address
-from kingbus.cli.common.errors import UsageError
+from kingbus.cli.common.outcomes import UsageError
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.replica_status import ReplicaStatus, ReplicationThreadError
-from kingbus.recover.commands.options import format_exactness_verdict
-from kingbus.recover.commands.selection import parse_gtid_arguments
+from kingbus.recover.commands.options import format_exactness_verdict, parse_gtid_arguments
 from kingbus.recover.run import checks, evidence, steps
 from kingbus.recover.run.nodes import RelayNodeSelector
 from kingbus.recover.run.steps import NextRecoveryStep, RecoveryReplicationStage
