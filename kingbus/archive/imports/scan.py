@@ -98,10 +98,8 @@ def _scan_binlog_file(file: FoundBinlogFile, *, gtid_mode: bool) -> ScannedBinlo
     if head.mariadb_position is not None:
         row.fallen = format_out_of_order_domains(head.previous_gtids, head.mariadb_position)
     scan, executed = (ScannedBinlogFile(file=file, first_events=head, file_metadata=row), head.previous_gtids.copy())
-    packets, stream = (
-        BinlogFileToPacketConverter(row, "it"),
-        create_binlog_file_parser(row, executed, gtid_mode=gtid_mode),
-    )
+    packets = BinlogFileToPacketConverter(row, "it")
+    stream = create_binlog_file_parser(row, executed, gtid_mode=gtid_mode)
 
     def take(*, idle: bool) -> None:
         # Read until nothing is left, because the stream raises a parse error only after it has returned all valid

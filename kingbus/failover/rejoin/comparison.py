@@ -20,9 +20,9 @@ from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set
 from kingbus.mysql.servers.errors import ServerError
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
+from kingbus.recover.mistakes.finding import SelectionSummary
 from kingbus.recover.mistakes.log.found import transaction_time
 from kingbus.recover.mistakes.selection import TransactionSelection, find_selected_transactions
-from kingbus.recover.mistakes.summary import SelectionSummary
 from kingbus.relay.source.choice.codes import SourceDecisionCode
 from kingbus.relay.state.choice import select_gtids_written_by
 

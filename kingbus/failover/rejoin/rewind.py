@@ -136,7 +136,7 @@ def _undo_row_changes(account: OperatorAccount, mistake: UnwantedTransactions, n
     try:
         with closing(session), closing(TransactionUndoRunner(session, options, report)) as undo:
             session.run("SET sql_log_bin = 0", "SET SESSION TRANSACTION READ WRITE")
-            undo.plan_unreplicated_undo(mistake)
+            undo.planner.plan_unreplicated_undo(mistake)
             undo.run(lambda **_: None)
     except (UndoRefusedError, NotReproducibleInSqlError, MalformedEventError) as error:
         raise RewindCannotRestoreDataError(str(error)) from error

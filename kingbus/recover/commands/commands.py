@@ -139,7 +139,7 @@ def plan(
     from kingbus.recover.run import checks
     from kingbus.recover.run.migrations import MigrationFindings, find_migrations_affected_by_skipping
     from kingbus.recover.run.planning import (
-        find_backup_gtid_gaps,
+        find_gtid_gaps,
         is_restored_anew,
         plan_request_fields_for_backup,
         recorded_skipped_gtids,
@@ -199,7 +199,7 @@ def plan(
             if not find_missing_gtids(start, status.replicated_gtids):
                 reject_unexplained_gtid_gaps(api, restored, status, start, channel, is_named=named is not None)
         else:
-            holes = find_backup_gtid_gaps(api, start, channel)
+            holes, _ = find_gtid_gaps(api, start, channel)
         scope = determine_recovery_table_filter(
             tables,
             found,

@@ -25,7 +25,7 @@ from kingbus.cli.common.operator_login import build_operator_account, parse_addr
 from kingbus.cli.common.option_values import SERVER_URL_FORMAT_TEXT, parse_server_url, parse_time_option
 from kingbus.cli.common.outcomes import UsageError, as_usage_error
 from kingbus.cli.common.output import print_stderr
-from kingbus.recover.mistakes.summary import SelectionSummary
+from kingbus.recover.mistakes.finding import SelectionSummary
 
 if TYPE_CHECKING:
     from kingbus.mysql.binlog.gtid import GtidSet

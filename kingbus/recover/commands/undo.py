@@ -152,7 +152,6 @@ def undo(
     from kingbus.recover.mistakes.data_migrations import ACCEPT_DEPENDENT_CLI_FLAG, ACCEPT_INEXACT_OPTION
     from kingbus.recover.mistakes.history import StoredBinlogApiClient
     from kingbus.recover.mistakes.selection import TransactionSelection
-    from kingbus.recover.undo.announcement import announce_undo
     from kingbus.recover.undo.hazards import (
         ACCEPT_CASCADES_OPTION,
         ASSUME_UNALTERED_OPTION,
@@ -160,7 +159,7 @@ def undo(
         VALUES_ONLY_OPTION,
     )
     from kingbus.recover.undo.plans import UndoOptions
-    from kingbus.recover.undo.runner import TransactionUndoRunner
+    from kingbus.recover.undo.runner import TransactionUndoRunner, announce_undo
     from kingbus.recover.undo.session import Session
 
     accepts = {
@@ -273,7 +272,7 @@ def _prepare_and_run_undo(
         with tempfile.TemporaryFile() as file, closing(work):
             try:
                 with show_progress_bar("searching", counts_bytes=False) as bar:
-                    work.build_plan_from_relay(history, file, bar)
+                    work.planner.build_plan_from_relay(history, file, bar)
             # Print the summary of the selected transactions even if preparing the undo failed, because the summary
             # helps to understand the error.
             finally:

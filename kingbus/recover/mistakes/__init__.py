@@ -1,12 +1,12 @@
 """Analyzes unwanted transactions (the "mistake", such as a DELETE without WHERE): which rows they changed, and what
 later happened to those rows and tables.
 
-`kingbus recover undo` and `kingbus recover run` share this package, which changes no server. `finding`, `selection` and
-`summary` identify the unwanted transactions, `history` fetches transactions from the relay, and `log/` decodes their
-row changes.
+`kingbus recover undo` and `kingbus recover run` share this package, which changes no server. `finding` and `selection`
+identify the unwanted transactions, `history` fetches transactions and the surrounding DDL from the relay, and `log/`
+decodes their row changes.
 
-`migrations` reads the surrounding DDL, `columns/` matches old row images with the current columns, and
-`data_migrations` lists the later changes that the affected rows may have missed.
+`columns/` matches old row images with the current columns, and `data_migrations` lists the later changes that the
+affected rows may have missed.
 
 `table_structures` reads table definitions from a server, `comparison` and `lookups` check whether a server has a logged
 row, `row_files` saves rows for the operator to review, and `errors` defines the errors that refuse an inexact undo.

@@ -1,9 +1,10 @@
-"""Fetches from the relay's binlog the transactions that `kingbus recover undo` is to revert, and the transactions that
-were logged after them.
+"""Fetches from the relay's binlog the transactions that an undo reverts or a recovery skips, the transactions that were
+logged after them, and the DDL statements that ran before and after them.
 """
 
 import base64
 import time
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
@@ -18,7 +19,12 @@ from kingbus.base.progress import ProgressBarUpdate
 from kingbus.base.texts import escape_and_truncate
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.statements.statement import CHANGE_KIND_DDL, QualifiedTableName
-from kingbus.recover.mistakes.finding import SEARCH_RESULT_LINE_TIMEOUT_SECONDS, list_found_transactions
+from kingbus.recover.mistakes.finding import (
+    SEARCH_RESULT_LINE_TIMEOUT_SECONDS,
+    SelectionSummary,
+    list_found_transactions,
+)
+from kingbus.recover.mistakes.log.former_keys import find_tables_replaced_by_rename
 from kingbus.recover.mistakes.log.found import (
     BinlogSearchResult,
     gtid_set_of_transactions,
@@ -26,11 +32,10 @@ from kingbus.recover.mistakes.log.found import (
     is_logged_after,
     transaction_time,
 )
-from kingbus.recover.mistakes.log.later_ddl import DdlStatementReader, LoggedDdl
 from kingbus.recover.mistakes.log.later_log import LaterChangeCollector
+from kingbus.recover.mistakes.log.timeline import DdlStatementReader, DdlTimeline, LoggedDdl
 from kingbus.recover.mistakes.log.transactions import TransactionReader
 from kingbus.recover.mistakes.selection import RELAY_BEHIND_HINT, TransactionSelection, find_selected_transactions
-from kingbus.recover.mistakes.summary import SelectionSummary
 from kingbus.recover.search.limits import SearchWarningCode, read_search_warning_codes
 from kingbus.recover.search.question import SEARCH_RESULTS_MAX, format_transaction_gtids, transactions
 
@@ -306,3 +311,60 @@ def _merge_gtid_ranges_per_server(gtids: GtidSet) -> GtidSet:
 
 def _is_later_transaction(hit: BinlogSearchResult, first: BinlogSearchResult, later: GtidSet) -> bool:
     return bool(hit["gtid"]) and is_in_gtid_set(hit, later) and is_logged_after(hit, first)
+
+
+def read_ddl_timeline(
+    history: StoredBinlogApiClient,
+    own: Sequence[BinlogSearchResult],
+    names: Collection[str],
+    executed: GtidSet,
+    *,
+    ignores_case: bool,
+    known: Sequence[LoggedDdl] = (),
+) -> DdlTimeline:
+    """Read from the relay the DDL statements that may affect the tables of the unwanted transactions `own`, which are
+    given oldest first.
+
+    `names` lists the tables that these transactions change. DDL from before them is read only if it is needed to
+    interpret later DDL and `known` does not supply it.
+    """
+    schemas = {_casefolded_schema_name(name) for name in names}
+    hits, unseen = history.find_ddl_after_transaction(own[0], executed)
+    later = history.read_ddl_statements(hits, schemas)
+    timeline = DdlTimeline(later, ignores_case=ignores_case)
+
+    # Consider every table that DDL changed in the schemas of the transactions to undo, not only their own tables.
+    # Foreign key parent tables matter too, and are not known yet.
+    changed = {table for ddl in later for table in ddl.parsed_statement.tables}
+    histories = [timeline.schema_history(each, 0) for each in changed if _casefolded_schema_name(str(each)) in schemas]
+    # Older DDL is also needed for a table that the transactions to undo changed and that was dropped since, because it
+    # may have been only the temporary copy made by an abandoned online schema change.
+    dropped = [it for it in histories if not it.table and any(str(n) in names for n in it.table_names)]
+    wanting = dropped + [
+        ddl_history
+        for ddl_history in histories
+        if ddl_history.needs_older_ddl or any(step.statement.may_drop_constraint for step in ddl_history.steps)
+    ]
+    replaced = set(find_tables_replaced_by_rename(timeline))
+    wanting += [ddl_history for ddl_history in histories if replaced.intersection(ddl_history.table_names)]
+    if wanting and not known:
+        is_own = any(str(name) in names for ddl_history in wanting for name in ddl_history.table_names)
+        earlier = history.find_ddl_before_transaction(own[0], executed, reads_archive=is_own)
+        known = history.read_ddl_statements(earlier, schemas)
+    if known:
+        timeline = DdlTimeline((*known, *later), ignores_case=ignores_case)
+
+    timeline.start, timeline.unseen = len(timeline.ddl) - len(later), unseen
+    for point, ddl in enumerate(later, timeline.start + 1):
+        at = bisect_left(own, x=True, lo=1, key=partial(is_logged_after, other=ddl.transaction))
+        if at < len(own):
+            timeline.own_points[own[at]["gtid"]] = point
+    return timeline
+
+
+def _casefolded_schema_name(name: str) -> str:
+    """Return the case-folded schema part of a "schema.table" name, for selecting the DDL of that schema.
+
+    A schema name that contains a dot is cut at the dot, which can only select too much DDL, never too little.
+    """
+    return name.partition(".")[0].casefold()

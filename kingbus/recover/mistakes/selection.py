@@ -16,9 +16,8 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT
 from kingbus.base.inputs.times import parse_time
 from kingbus.mysql.binlog.gtid import GtidSet, iter_gtid_strings
-from kingbus.recover.mistakes.finding import list_found_transactions, search_binlog
+from kingbus.recover.mistakes.finding import SelectionSummary, list_found_transactions, search_binlog
 from kingbus.recover.mistakes.log.found import BinlogSearchResult, gtid_set_of_transactions
-from kingbus.recover.mistakes.summary import SelectionSummary
 from kingbus.recover.search.commit_times import MICROSECONDS_PER_SECOND
 from kingbus.recover.search.limits import SearchWarningCode, may_have_missed
 from kingbus.recover.search.question import (
@@ -27,7 +26,7 @@ from kingbus.recover.search.question import (
     format_transaction_gtids,
     transactions,
 )
-from kingbus.recover.search.xa_outcomes import XA_COMMITTED_OUTCOME, XA_ROLLED_BACK_OUTCOME
+from kingbus.recover.search.transaction_search import XA_COMMITTED_OUTCOME, XA_ROLLED_BACK_OUTCOME
 
 RELAY_BEHIND_HINT: Final = "repeat the command when the relay has caught up, or name the GTIDs alone"
 _REQUEST_GTID_SET_CHARS_MAX: Final = 16_000

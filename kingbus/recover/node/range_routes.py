@@ -25,8 +25,7 @@ from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.recover.node.find_routes import NDJSON_MEDIA_TYPE, QUERY_CHARACTERS_MAX
 from kingbus.recover.search.criteria import SearchCriteria
-from kingbus.recover.search.ranges import read_file_ranges
-from kingbus.recover.search.table_log import BinlogChunk, read_table_transactions
+from kingbus.recover.search.ranges import BinlogChunk, read_file_ranges, read_table_transactions
 from kingbus.recover.search.whole_log import open_log_with_archive
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.served_rows import ReadableBinlog

@@ -32,7 +32,7 @@ from kingbus.recover.plan.dependence import (
 )
 from kingbus.recover.plan.left_out import has_too_many_gtids_to_list
 from kingbus.recover.plan.roll_forward import SKIPPED_GTIDS_LISTED_MAX
-from kingbus.recover.search.commit_times import estimate_commit_times
+from kingbus.recover.search.commit_times import read_transaction_times
 from kingbus.recover.search.criteria import SearchCriteria
 from kingbus.recover.search.prefilter import CandidateEventFinder, may_contain_search_match
 from kingbus.recover.search.scanner import TRANSACTIONS_PER_GIL_RELEASE, iter_event_data
@@ -217,7 +217,7 @@ class _DependencySearchScanner:
         batch's last transaction.
         """
         starts: list[int] = batch.transaction_packets[batch.transaction_packets < count].tolist()
-        bounds, times = [0, *starts, count], estimate_commit_times(batch, count, file=file).tolist()
+        bounds, times = [0, *starts, count], read_transaction_times(batch, count, file=file).commit_time.tolist()
 
         def transaction(part: int) -> tuple[_Gtid, int] | None:
             gtid = batch.last_gtid_before_packet(bounds[part] + 1) if part else None

@@ -7,12 +7,10 @@ listed in the plan as missing.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Final
 
 from kingbus.base.errors import KingbusError
 from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
-from kingbus.base.pb.command_pb2 import ReceiverSession, SourceConfig
-from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.base.texts import escape_and_truncate
 from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid_set, gtid_set_flavor
 from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
@@ -24,7 +22,7 @@ from kingbus.mysql.binlog.mariadb_gtid import (
 )
 from kingbus.recover.search.question import transactions
 from kingbus.relay.log.log_end import BinlogStopPosition
-from kingbus.relay.log.served_rows import ARCHIVED_BATCH_INDEX_BASE
+from kingbus.relay.log.served_rows import ARCHIVED_BATCH_INDEX_BASE, ReadOnlyChannelState
 from kingbus.relay.state.gaps import gtids_purged_before_first_file
 from kingbus.relay.state.source_variables import gtids_by_position
 
@@ -46,24 +44,6 @@ class RecoveryPlanError(KingbusError):
     """The error that says why the requested point-in-time recovery is impossible."""
 
     http_status = 409
-
-
-class RelayStateForPlanning(Protocol):
-    """The binlog files, GTID sets and source settings of the relay that are needed to plan a recovery. This is a subset
-    of `served_rows.ReadOnlyChannelState`.
-    """
-
-    @property
-    def files(self) -> Sequence[FileRow]: ...
-    @property
-    def executed(self) -> GtidSet: ...
-    @property
-    def purged(self) -> GtidSet: ...
-    @property
-    def source(self) -> ReceiverSession | None: ...
-    @property
-    def source_config(self) -> SourceConfig | None: ...
-    def previous_gtids(self, row: FileRow) -> bytes: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -104,10 +84,8 @@ class BinlogRecoveryPlan:
     @property
     def seconds(self) -> int:
         """The estimated number of seconds that a typical server needs to apply this recovery's transactions."""
-        by_count, by_size = (
-            self.transactions / APPLIED_TRANSACTIONS_PER_SECOND,
-            self.estimated_bytes / APPLIED_BYTES_PER_SECOND,
-        )
+        by_count = self.transactions / APPLIED_TRANSACTIONS_PER_SECOND
+        by_size = self.estimated_bytes / APPLIED_BYTES_PER_SECOND
         return round(max(by_count, by_size))
 
 
@@ -137,7 +115,7 @@ def find_missing_gtids(had: GtidSet, target: GtidSet) -> GtidSet:
 
 
 def plan_recovery(
-    state: RelayStateForPlanning, backup: GtidSet, end: BinlogStopPosition, *, left_out: GtidSet | None = None
+    state: ReadOnlyChannelState, backup: GtidSet, end: BinlogStopPosition, *, left_out: GtidSet | None = None
 ) -> BinlogRecoveryPlan:
     """Plan a point-in-time recovery: work out which transactions and binlog files bring a backup with the GTID set
     `backup` to the binlog position `end`, skipping the transactions `left_out`.
@@ -184,7 +162,7 @@ def plan_recovery(
     )
 
 
-def _find_never_logged_gtids(backup: GtidSet, state: RelayStateForPlanning) -> GtidSet:
+def _find_never_logged_gtids(backup: GtidSet, state: ReadOnlyChannelState) -> GtidSet:
     """Return the GTIDs of the backup that the relay has never seen from the source, which suggest a backup of a
     different server.
 
@@ -238,7 +216,7 @@ def _check_skipped_gtids(backup: GtidSet, target: GtidSet, left_out: GtidSet) ->
 
 
 def _list_file_parts_to_apply(
-    state: RelayStateForPlanning, needed: GtidSet, end: BinlogStopPosition
+    state: ReadOnlyChannelState, needed: GtidSet, end: BinlogStopPosition
 ) -> list[BinlogFilePart]:
     """List the binlog files that contain the transactions `needed`, oldest first, each with the approximate bytes to
     apply. If a file also has other transactions, its size is scaled by the share of needed transactions.

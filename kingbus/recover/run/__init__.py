@@ -1,18 +1,13 @@
 """Implements `kingbus recover run`, a point-in-time recovery: a server restored from a backup replicates from the relay
 up to a chosen transaction.
 
-`runner` executes the steps that `steps` chooses, `planning` requests the recovery plan, and `nodes` picks a relay node.
-`backup` and `dump_contents` read the backup. `target`, `target_status` and `own_log` access the restored server.
-`rights`, `checks`, `warnings` and `start` check the preconditions.
+`runner` executes the steps that `steps` chooses. `planning` requests the recovery plan, and decides whether what an
+earlier recovery left behind still describes the server. `target` and `target_status` access the restored server.
+`rights`, `checks` and `warnings` check the preconditions.
 
 `verification` compares the result with the backup and the binlog, and `evidence` summarizes the outcome. `samples` and
 `logged_rows` compare sample rows, `mistakes` and `touched_rows` check the rows of the unwanted transactions, and
-`migrations` and `kept_nulls` detect later column changes that those rows may not fit.
+`migrations` detects later column changes that those rows may not fit.
 
-`scope`, `selection`, `renames` and `copy_back` handle the tables chosen with `--only`, and their way back to the
-source.
-
-`reuse` decides whether what an earlier recovery left behind still describes the server.
-
-`affected_tables` finds the foreign keys and sizes of the tables that skipped transactions reached.
+`scope`, `selection` and `copy_back` handle the tables chosen with `--only`, and their way back to the source.
 """

@@ -124,10 +124,8 @@ def build_copy_back_commands(
         sql = quote_shell_word(_rename_tables_sql(steps, schemas), keeps_backticks=True)
         return f"{client} {login(restored.address)} -e {sql}"
 
-    schemas, steps = (
-        restored.read_schema_collations(),
-        _plan_rename_table_pairs(renamed, restored.list_user_tables_and_sequences()),
-    )
+    schemas = restored.read_schema_collations()
+    steps = _plan_rename_table_pairs(renamed, restored.list_user_tables_and_sequences())
     # Before dumping, give the tables on the restored server their current names. That includes parent tables, because
     # the dumped foreign keys name them.
     if steps:

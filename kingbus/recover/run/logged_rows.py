@@ -185,10 +185,8 @@ class BinlogRowSampler(TransactionReader):
     def _record_sampled_row(
         self, structure: TableStructure, key: RowKey, before: SqlLiteralRowImage, after: SqlLiteralRowImage
     ) -> None:
-        gtid, room = (
-            self.gtid,
-            SAMPLED_ROWS_PER_TABLE_MAX if structure.key_index_name else SAMPLED_KEYLESS_TABLE_ROWS_MAX,
-        )
+        gtid = self.gtid
+        room = SAMPLED_ROWS_PER_TABLE_MAX if structure.key_index_name else SAMPLED_KEYLESS_TABLE_ROWS_MAX
         if self.is_later:
             rows = self._later.setdefault(structure.table, {})
             if key not in rows and len(rows) < room:
@@ -255,10 +253,8 @@ def row_lookup_column_values(row: ExpectedRowState, image: SqlLiteralRowImage) -
     If the image is empty because the row does not exist, only the key's values are filled in. Columns that a foreign
     key cascade may change are left out.
     """
-    key, unlogged = (
-        dict(zip(row.table_structure.key, row.key, strict=True)),
-        _columns_set_by_cascades(row.table_structure),
-    )
+    key = dict(zip(row.table_structure.key, row.key, strict=True))
+    unlogged = _columns_set_by_cascades(row.table_structure)
     names = [each.name.lower() for each in row.table_structure.columns if not each.is_hidden]
     values = image or [key.get(name, UNLOGGED_COLUMN_LITERAL) for name in names]
     return [

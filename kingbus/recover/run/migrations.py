@@ -1,21 +1,31 @@
 """For a recovery that skips transactions (`--without`), finds the later schema changes and backfills of the tables that
-those transactions changed.
+those transactions changed. One such change can stop a recovery: a skipped transaction had removed NULL values from a
+column, and a later ALTER TABLE makes that column NOT NULL.
 
-The relay does not know table definitions. They are read from the restored server, which also knows the tables that were
-created before the stored binlog begins.
+The relay does not know table definitions, and a recovery does not log in to the source. Definitions are read from the
+restored server, which also knows the tables that were created before the stored binlog begins. That server and the log
+also show which tables the skipped transactions reached, and how many rows they left there.
 """
 
+import math
+import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial
+from itertools import chain, takewhile
+from typing import Final
 
 from kingbus.base.api_types import RecoveryPlanData
 from kingbus.base.texts import escape_and_truncate
 from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.rows.definitions import ColumnDefinition
+from kingbus.mysql.rows.exact_rows import split_raw_row_values
+from kingbus.mysql.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
+from kingbus.mysql.rows.sessions import NULL
 from kingbus.mysql.rows.table_maps import decode_table_map
-from kingbus.mysql.servers.foreign_keys import follow_cascades
+from kingbus.mysql.servers.foreign_keys import ForeignKey, follow_cascades
 from kingbus.mysql.statements.alterations import analyze_ddl_effects
 from kingbus.mysql.statements.history import TableHistory
 from kingbus.mysql.statements.statement import (
@@ -26,22 +36,25 @@ from kingbus.mysql.statements.statement import (
     QualifiedTableName,
     parse_statement_text,
 )
-from kingbus.mysql.statements.table_history import TableDdlHistory
+from kingbus.mysql.statements.table_history import LoggedDdlStatement, TableDdlHistory, trace_column_changes
 from kingbus.recover.mistakes.columns.former_types import describe_conversion
 from kingbus.recover.mistakes.data_migrations import DataMigrationFinder, SuspectedMigration
-from kingbus.recover.mistakes.history import StoredBinlogApiClient
-from kingbus.recover.mistakes.log.found import BinlogSearchResult, is_in_gtid_set
-from kingbus.recover.mistakes.log.later_ddl import LoggedDdl
-from kingbus.recover.mistakes.log.timeline import DdlTimeline
-from kingbus.recover.mistakes.migrations import read_ddl_timeline
+from kingbus.recover.mistakes.finding import SelectionSummary
+from kingbus.recover.mistakes.history import StoredBinlogApiClient, format_table_search_parameter, read_ddl_timeline
+from kingbus.recover.mistakes.log.found import BinlogSearchResult, is_in_gtid_set, is_logged_after
+from kingbus.recover.mistakes.log.timeline import DdlTimeline, LoggedDdl
+from kingbus.recover.mistakes.log.transactions import TransactionReader
 from kingbus.recover.mistakes.selection import TransactionSelection
-from kingbus.recover.mistakes.summary import SelectionSummary
 from kingbus.recover.plan.dependence import INDIRECT_STATEMENT_KIND
 from kingbus.recover.plan.roll_forward import find_missing_gtids
-from kingbus.recover.run import affected_tables
-from kingbus.recover.run.kept_nulls import NotNullAlterFailurePredictor
 from kingbus.recover.run.planning import gtids_lost_in_source_change
 from kingbus.recover.run.target import RestoredServer
+
+_NAME: Final = r'(`[^`]+`|"[^"]+"|[\w$]+)'
+_FOREIGN_KEY_PATTERN: Final = re.compile(
+    rf"(?i)(?:\(([^()]*)\)\s*)?\bREFERENCES\s+(?:{_NAME}\.)?{_NAME}\s*(?:\(([^)]*)\))?([^,)]*)"
+)
+_RULE_PATTERN: Final = re.compile(r"ON (DELETE|UPDATE) (CASCADE|SET NULL)")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,7 +118,7 @@ def find_migrations_affected_by_skipping(
     named = {table for ddl in logged for table in ddl.parsed_statement.tables}
     tables = {table for table in named if str(table).casefold() in folded and wanted(table)}
     coming = DdlTimeline(logged, ignores_case=ignores_case)
-    keys = list(affected_tables.list_foreign_keys(target, coming, coming.count_ddl_before_transaction(own[-1])))
+    keys = list(list_foreign_keys(target, coming, coming.count_ddl_before_transaction(own[-1])))
     deleted, updated = tables_with(CHANGE_KIND_DELETE), tables_with(CHANGE_KIND_UPDATE)
     followed = named | tables_with(*changes) | {it.child_table for it in follow_cascades(keys, deleted, lambda _: ())}
     defined = list(_read_create_table_statements(target, followed, coming)) if target else []
@@ -129,7 +142,7 @@ def find_migrations_affected_by_skipping(
     def count_older(table: QualifiedTableName) -> int | None:
         if table in tables_with(CHANGE_KIND_DDL):
             return None
-        return affected_tables.estimate_rows_left(
+        return estimate_rows_left(
             table, cascades, count_before, lambda it: finder.mistaken(it).kinds[CHANGE_KIND_DELETE]
         )
 
@@ -143,7 +156,7 @@ def find_migrations_affected_by_skipping(
         count_older=count_older,
         defined=known,
     )
-    count_before = cache(partial(affected_tables.count_rows_before_mistake, finder, target, ahead, coming))
+    count_before = cache(partial(count_rows_before_mistake, finder, target, ahead, coming))
     cascades = follow_cascades(keys, deleted, lambda it: finder.mistaken(it).columns if it in updated else ())
     harmed = tables_with(*changes.keys() - {INSERT, INDIRECT_STATEMENT_KIND})
     harmed = set(filter(wanted, harmed | {key.child_table for key in cascades}))
@@ -258,3 +271,113 @@ def _describe_lossy_column_changes(
             continue
         if reason := describe_conversion(old, new, blank):
             yield f"column {old.name} of {table} {reason}"
+
+
+def list_foreign_keys(target: RestoredServer | None, ahead: DdlTimeline, until: int) -> Iterator[ForeignKey]:
+    """Yield the keys of the backup and of the first `until` statements, with final table names."""
+    keys = [(0, key) for key in (target.list_foreign_keys() if target else ())]
+    for point, ddl in enumerate(ahead.ddl[:until], 1):
+        statement = ddl.parsed_statement
+        for child in statement.tables[:1]:
+            for own, schema, name, other, rest in _FOREIGN_KEY_PATTERN.findall(statement.text):
+                rules = dict(_RULE_PATTERN.findall(" ".join(rest.upper().split())))
+                key = ForeignKey(
+                    name="",
+                    child_table=child,
+                    columns=tuple(re.findall(r"\w+", own.lower())),
+                    parent_table=QualifiedTableName(schema.strip('`"') or child.schema, name.strip('`"')),
+                    referenced_columns=tuple(re.findall(r"\w+", other.lower())),
+                    on_update_rule=rules.get("UPDATE", ""),
+                    on_delete_rule=rules.get("DELETE", ""),
+                )
+                keys.append((point, key))
+    for point, key in keys:
+        below, above = (ahead.current_table_name(it, point) for it in (key.child_table, key.parent_table))
+        if below and above:
+            yield replace(key, child_table=below, parent_table=above)
+
+
+def count_rows_before_mistake(
+    finder: DataMigrationFinder,
+    target: RestoredServer | None,
+    ahead: GtidSet,
+    ddl: DdlTimeline,
+    table: QualifiedTableName,
+) -> int | None:
+    """Add up the backup's rows and the transactions `ahead` of it. Return None if that fails."""
+    former = ddl.former_table_name(table, 0)
+    if target is None:
+        return None
+    is_there = former in target.list_user_tables() and former and target.read_table_structure(former)
+    count = target.count_rows(former) if former and is_there else 0
+    if not is_in_gtid_set(finder.own[0], ahead):
+        return count
+    for first in finder.history.find_oldest_in_gtid_set(ahead, limit=1)[0]:
+        names = format_table_search_parameter(ddl.tables.get_all_table_names(table))
+        for kind, sign in (INSERT, 1), (CHANGE_KIND_DELETE, -1):
+            hits = finder.history.iter_transactions_after(first, ahead, table=names, kind=kind)
+            counter = finder.read(table, takewhile(partial(is_logged_after, finder.own[0]), chain([first], hits)))
+            if counter.room <= 0:
+                return None
+            count += sign * counter.kinds[kind]
+    return count
+
+
+def estimate_rows_left(
+    table: QualifiedTableName,
+    cascades: Sequence[ForeignKey],
+    before: Callable[[QualifiedTableName], int | None],
+    deleted: Callable[[QualifiedTableName], int],
+) -> int | None:
+    """Estimate how many of its rows from `before` the mistake a table has kept.
+
+    An unlogged cascade is taken to delete a somewhat larger share than the mistake did above it.
+    """
+    count, top = before(table), table
+    for key in reversed(cascades):
+        if key.child_table == top and key.on_delete_rule == "CASCADE" and not deleted(top):
+            top = key.parent_table
+    if not count or not (total := before(top)) or total < deleted(top):
+        return None
+    return math.ceil(count * (total - deleted(top)) / total * (1 if top == table else 0.75))
+
+
+class NotNullAlterFailurePredictor(TransactionReader):
+    """Predicts whether a later ALTER TABLE ... NOT NULL would fail in a recovery that skips transactions.
+
+    The scanner reads the skipped transactions, and finds those that updated or deleted rows with NULL in that column,
+    because skipping them leaves the NULL in place. The methods raise MalformedEventError.
+    """
+
+    def __init__(self, course_of: Callable[[str, QualifiedTableName], TableDdlHistory], *, is_mariadb: bool) -> None:
+        """Prepare to scan the transactions that a recovery skips. Given a GTID and a table, the callback `course_of`
+        returns the DDL that changed the table after that transaction.
+        """
+        super().__init__()
+        self.found: dict[tuple[QualifiedTableName, str], LoggedDdlStatement] = {}
+        """Maps each (table, column) that would still contain NULL if the transactions are skipped to the later ALTER
+        TABLE that makes the column NOT NULL.
+        """
+        self._course_of = course_of
+        self._is_mariadb = is_mariadb
+
+    def _sample_row_event_values(self, table: QualifiedTableName, table_map: bytes, event: bytes) -> None:
+        history = self._course_of(self.gtid, table)
+        kind = CHANGE_KIND_BY_ROW_EVENT_TYPE[event[EVENT_TYPE_OFFSET]]
+        names = [spec.name for spec in history.initial_columns or ()]
+        mapped = decode_table_map(memoryview(table_map), is_mariadb=self._is_mariadb)
+        for column in trace_column_changes(history.steps, names) if names else ():
+            required = [(step, spec) for step, spec in column.definitions_by_statement if spec.is_nullable is False]
+            if not required or (key := (table, required[0][1].name)) in self.found:
+                continue
+            first, has_null = column.definitions_by_statement[0][1], False
+            if column.old_name in names[: len(mapped.columns)]:
+                at = names.index(column.old_name)
+                if mapped.columns[at].is_nullable and kind != INSERT:
+                    has_null = any(row.get(at, b"") is None for row in split_raw_row_values(mapped, event)[0])
+            elif not (column.old_name or first.is_generated or first.is_nullable is False):
+                # The column was added after these rows were deleted. If the recovery keeps the rows, no backfill
+                # reaches them, so they hold NULL in the new column.
+                has_null = kind == CHANGE_KIND_DELETE and first.default in {"", NULL}
+            if has_null:
+                self.found[key] = required[0][0]

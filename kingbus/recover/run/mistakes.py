@@ -16,15 +16,14 @@ from kingbus.mysql.rows.definitions import ColumnDefinition
 from kingbus.mysql.rows.errors import NotReproducibleInSqlError
 from kingbus.mysql.rows.exact_rows import TableRowLiteralDecoder
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, ParsedBinlogStatement, QualifiedTableName
-from kingbus.recover.mistakes.history import StoredBinlogApiClient, format_table_search_parameter
+from kingbus.recover.mistakes.finding import SelectionSummary
+from kingbus.recover.mistakes.history import StoredBinlogApiClient, format_table_search_parameter, read_ddl_timeline
 from kingbus.recover.mistakes.log.decoders import RowDecoderCache
 from kingbus.recover.mistakes.log.found import BinlogSearchResult
 from kingbus.recover.mistakes.log.timeline import DdlTimeline
 from kingbus.recover.mistakes.lookups import RestoredServerRowLookup
-from kingbus.recover.mistakes.migrations import read_ddl_timeline
 from kingbus.recover.mistakes.row_files import list_rows_needing_backfill, write_rows_to_json_file
 from kingbus.recover.mistakes.selection import TransactionSelection
-from kingbus.recover.mistakes.summary import SelectionSummary
 from kingbus.recover.mistakes.table_structures import TableStructure
 from kingbus.recover.run.evidence import format_first_names
 from kingbus.recover.run.migrations import MigrationFindings

@@ -1,30 +1,43 @@
 """Asks the relay for the plan of a point-in-time recovery (the binlog range that a restored server must replay), and
-determines which transactions the server must skip.
+determines which transactions the server must skip. Before the recovery applies anything, it checks that the gaps in the
+server's GTID set really describe its data.
+
+A recovery leaves records in the cluster: the transactions that it skipped, and its table filter. An unfinished one also
+leaves its replication setup at the server. All of that outlives the loading of another backup, but then describes data
+that is gone. It is disregarded only on evidence (`is_restored_anew`), because it is what makes it safe to continue a
+recovery.
 """
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from functools import partial
+from itertools import islice
 from typing import Final, cast
 
 from kingbus.admin.api.client import AdminClient
 from kingbus.archive.backups.metadata import BackupContents
 from kingbus.base.api_types import BeginRecovery, PlanRecovery, RecoveryPlanData
 from kingbus.base.inputs.addresses import Address
-from kingbus.mysql.binlog.gtid import GtidSet, format_gtid_set, iter_gtid_strings
+from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, format_gtid_set, gtid_set_flavor, iter_gtid_strings
+from kingbus.mysql.binlog.mariadb_gtid import MARIADB, MYSQL
+from kingbus.mysql.servers.dialect import quoted
 from kingbus.recover.mistakes.history import StoredBinlogApiClient
 from kingbus.recover.plan.left_out import compress_gtid_text, encode_gtids_for_request, split_into_single_gtids_if_few
 from kingbus.recover.plan.left_out import named as names_of
 from kingbus.recover.plan.roll_forward import find_missing_gtids, parse_single_gtid
-from kingbus.recover.run import checks, reuse
+from kingbus.recover.run import checks
+from kingbus.recover.run.samples import find_provably_unapplied_gtids
 from kingbus.recover.run.scope import RecoveryTableFilter, determine_recovery_table_filter
-from kingbus.recover.run.start import find_gtid_gaps, require_gtid_gaps_never_applied
 from kingbus.recover.run.target import RestoredServer
-from kingbus.recover.run.target_status import RestoredServerStatus
+from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus
 
 PLAN_REQUEST_SECONDS_MAX: Final = 600.0
 """How long to wait for the relay to compute a recovery plan. To find the target transaction, the relay may have to read
 a large archived binlog file.
+"""
+
+_UUIDS_PER_SEARCH_REQUEST_MAX: Final = 80
+"""How many server UUIDs, each with its last GTID, are sent in one binlog search request. The limit keeps the request's
+URL short enough.
 """
 
 
@@ -53,16 +66,19 @@ class RecoveryOptions:
     may_end_at_last_received: bool = False
 
 
+@dataclass(eq=False, repr=False)
 class RecoveryPlanner:
     """Asks the relay which binlog range the restored server must replay during `kingbus recover run`, and tracks which
     transactions it must skip. All methods block.
     """
 
-    def __init__(self, api: AdminClient, target: RestoredServer, options: RecoveryOptions) -> None:
-        self._api = api
-        self._target = target
-        self._options = options
-        self.only = options.table_patterns
+    api: AdminClient
+    target: RestoredServer
+    options: RecoveryOptions
+
+    def __post_init__(self) -> None:
+        self.history = StoredBinlogApiClient(self.api, self.options.channel)
+        self.only = self.options.table_patterns
         """The patterns of the tables to recover: those given with `--only`, plus the tables that the recovery has added
         because renames or foreign keys require them.
         """
@@ -76,17 +92,17 @@ class RecoveryPlanner:
         """Whether the unwanted transactions that the server already counts as executed were certainly skipped. It is
         False if they may have been applied.
         """
-        self.left_out = options.skipped_gtids
+        self.left_out = self.options.skipped_gtids
         """All transactions that the recovery skips, including those that earlier recoveries skipped on this server."""
 
     def request_plan(self, fields: PlanRecovery) -> RecoveryPlanData:
         body: PlanRecovery = {"search": False, **fields}
         if self.only:
             body.setdefault("only", list(self.only))
-        return request_recovery_plan(self._api, self._options.channel, self._options.recovery_target, body)
+        return request_recovery_plan(self.api, self.options.channel, self.options.recovery_target, body)
 
     def is_restored_anew(self, status: RestoredServerStatus) -> bool:
-        named = self._options.backup
+        named = self.options.backup
         fields: PlanRecovery = {"backup_gtids": ""} if named is None else plan_request_fields_for_backup(named)
         return is_restored_anew(status, named, self.request_plan(fields))
 
@@ -95,7 +111,7 @@ class RecoveryPlanner:
 
         Transactions that an earlier, interrupted recovery has skipped on this server are taken into account.
         """
-        requested = self._options.skipped_gtids
+        requested = self.options.skipped_gtids
         missing = find_missing_gtids(start, requested)
         had = requested.subtract(missing)
         self.is_left_out = checks.were_certainly_skipped(
@@ -114,8 +130,8 @@ class RecoveryPlanner:
         ):
             # Check the server's binary log instead of trusting the relay's record of skipped transactions, because the
             # server may since have been restored from a backup that contains the transaction.
-            applied = self._target.was_gtid_applied_not_skipped(gtid, status.executed)
-            is_unknown = applied is None and self._options.backup is None
+            applied = self.target.was_gtid_applied_not_skipped(gtid, status.executed)
+            is_unknown = applied is None and self.options.backup is None
             if is_unknown and not self._is_stored(gtid):
                 self.forgotten.update(gtid)
             elif is_unknown or applied is False:
@@ -129,9 +145,8 @@ class RecoveryPlanner:
 
     def _is_stored(self, gtids: GtidSet) -> bool:
         """Tell whether the relay still has the first of these transactions."""
-        history = StoredBinlogApiClient(self._api, self._options.channel)
         first = parse_single_gtid(next(iter_gtid_strings(gtids)))
-        return bool(history.find_oldest_in_gtid_set(first, limit=1)[0])
+        return bool(self.history.find_oldest_in_gtid_set(first, limit=1)[0])
 
     def determine_table_scope(self, status: RestoredServerStatus, plan: RecoveryPlanData) -> RecoveryTableFilter | None:
         return determine_recovery_table_filter(
@@ -139,10 +154,10 @@ class RecoveryPlanner:
             plan,
             self.request_plan,
             left_out=self.left_out,
-            target=self._target,
+            target=self.target,
             server_uuid=status.identity,
             is_anew=self.is_anew,
-            channel=self._options.channel,
+            channel=self.options.channel,
         )
 
     def _was_gtid_applied_not_skipped(self, status: RestoredServerStatus, gtid: GtidSet) -> bool | None:
@@ -151,57 +166,8 @@ class RecoveryPlanner:
         """
         if self.earlier is not None and not (gtid := gtid.subtract(self.earlier)):
             return False
-        found = self._target.was_gtid_applied_not_skipped(gtid, status.executed)
+        found = self.target.was_gtid_applied_not_skipped(gtid, status.executed)
         return True if found is None and self.earlier is not None else found
-
-
-def is_restored_anew(status: RestoredServerStatus, named: BackupContents | None, plan: RecoveryPlanData) -> bool:
-    """Tell whether the server has got a backup since any earlier recovery.
-
-    If a backup is `named`, `plan` must start from it.
-    """
-    return reuse.is_restored_anew(
-        status,
-        None if named is None else GtidSet.parse(plan["from"]),
-        is_file=named is not None and bool(named.file_modified_at),
-        skipped=recorded_skipped_gtids(status, plan),
-    )
-
-
-def reject_unexplained_gtid_gaps(
-    api: AdminClient,
-    target: RestoredServer,
-    status: RestoredServerStatus,
-    start: GtidSet,
-    channel: str,
-    *,
-    is_named: bool = False,
-) -> None:
-    """Raise RestoredServerError if the restored server's GTID set has gaps, and it is unclear whether the server's data
-    contains those transactions.
-    """
-    # Check the restored server's GTID set for missing transactions only in a first run. After an interrupted recovery,
-    # GTIDs are missing because they were skipped or are still being applied.
-    if not checks.has_interrupted_recovery(status):
-        plan_after = partial(_request_plan_up_to_gtid, api, start, channel)
-        require_gtid_gaps_never_applied(
-            target, status, start, StoredBinlogApiClient(api, channel), plan_after, is_named=is_named
-        )
-
-
-def find_backup_gtid_gaps(api: AdminClient, start: GtidSet, channel: str) -> GtidSet:
-    """Return the GTIDs that precede a backup's newest transaction in the relay's binlog, but are missing from the
-    backup's GTID set `start`.
-    """
-    return find_gtid_gaps(
-        start, StoredBinlogApiClient(api, channel), partial(_request_plan_up_to_gtid, api, start, channel)
-    )[0]
-
-
-def _request_plan_up_to_gtid(api: AdminClient, start: GtidSet, channel: str, gtid: str) -> RecoveryPlanData:
-    return request_recovery_plan(
-        api, channel, {"after": gtid}, {"backup_gtids": format_gtid_set(start), "search": False}
-    )
 
 
 def request_recovery_plan(api: AdminClient, channel: str, end: BeginRecovery, fields: PlanRecovery) -> RecoveryPlanData:
@@ -237,3 +203,105 @@ def gtids_lost_in_source_change(plan: RecoveryPlanData) -> GtidSet:
     them, but the new source never applied them.
     """
     return GtidSet.parse(plan["given_up"])
+
+
+def find_gtid_gaps(api: AdminClient, start: GtidSet, channel: str) -> tuple[GtidSet, str]:
+    """Return the GTIDs that are missing from a backup's or server's set `start` although the relay's binlog has them
+    before the set's newest transaction, and the GTID of that newest transaction.
+
+    "Newest" means last in the binlog rather than highest in number, because Group Replication members assign numbers in
+    blocks.
+    """
+    holes, newest, upto = GtidSet(), "", GtidSet()
+    if gtid_set_flavor(start) != MYSQL or len(list(islice(start.runs(), 2))) < 2:
+        return holes, newest
+    lasts = list({(uuid, tag): last for uuid, tag, _, last in start.runs()}.items())
+    for at in range(0, len(lasts), _UUIDS_PER_SEARCH_REQUEST_MAX):
+        ends = GtidSet()
+        for (uuid, tag), last in lasts[at : at + _UUIDS_PER_SEARCH_REQUEST_MAX]:
+            ends.add(uuid, tag, last, last)
+        found, _ = StoredBinlogApiClient(api, channel).find_oldest_in_gtid_set(
+            ends, limit=_UUIDS_PER_SEARCH_REQUEST_MAX
+        )
+        if found and not upto.contains(parse_single_gtid(found[-1]["gtid"])):
+            newest = found[-1]["gtid"]
+            fields: PlanRecovery = {"backup_gtids": format_gtid_set(start), "search": False}
+            upto = GtidSet.parse(request_recovery_plan(api, channel, {"after": newest}, fields)["end"])
+    return find_missing_gtids(start, upto), newest
+
+
+def reject_unexplained_gtid_gaps(
+    api: AdminClient,
+    target: RestoredServer,
+    status: RestoredServerStatus,
+    start: GtidSet,
+    channel: str,
+    *,
+    is_named: bool = False,
+) -> None:
+    """Raise RestoredServerError unless the restored server's rows prove that the transactions in the gaps of its GTID
+    set were never applied.
+
+    InnoDB stores only the GTIDs of transactions that it took part in. So in a copy made without the binary logs, other
+    applied transactions appear as gaps, just like the transactions that a parallel replica has not applied yet. A GTID
+    set given by the operator proves nothing, because it may have been read from this same server.
+    """
+    # Check the restored server's GTID set for missing transactions only in a first run. After an interrupted recovery,
+    # GTIDs are missing because they were skipped or are still being applied.
+    if checks.has_interrupted_recovery(status):
+        return
+    holes, newest = find_gtid_gaps(api, start, channel)
+    if not holes:
+        return
+    history = StoredBinlogApiClient(api, channel)
+    unknown = holes.subtract(find_provably_unapplied_gtids(history, target, holes, start.union(holes)))
+    if not unknown:
+        return
+    statements = checks.reset_binlog_and_gtids_statements(status, start.union(unknown))
+    if checks.has_complete_gtid_executed_table(status) and status.executed.contains(start):
+        statements = [f"SET GLOBAL gtid_purged={quoted(f'+{unknown}')}"]
+
+    def repeat(closed: GtidSet) -> str:
+        option = f" with --backup-gtids '{start.union(closed)}'" if is_named else ""
+        return f"repeat the command{option}"
+
+    raise RestoredServerError(
+        f"the {'backup' if is_named else 'server'}'s GTID set has holes, and nothing shows whether their changes are "
+        f"in its data. The missing GTIDs are: {abbreviate_gtid_set(unknown)}",
+        hint="if the backup is a copy of a source's files without its binary logs, it contains those transactions; "
+        f"then run on the server: {'; '.join(statements)}; and {repeat(unknown)}. Only if it is a copy of a replica "
+        "that had not applied them yet: run the statements that "
+        f"`kingbus recover plan --backup-gtids '{start}' --after {newest}` prints, and {repeat(holes)}",
+    )
+
+
+def is_restored_anew(status: RestoredServerStatus, named: BackupContents | None, plan: RecoveryPlanData) -> bool:
+    """Tell whether the server has got a backup since any earlier recovery, and so has no data from one.
+
+    If a backup is `named`, `plan` must start from it. Unless its GTID set was read from the backup's file, that set may
+    also be an earlier recovery's end.
+    """
+    backup = None if named is None else GtidSet.parse(plan["from"])
+    is_file, skipped = named is not None and bool(named.file_modified_at), recorded_skipped_gtids(status, plan)
+    has, is_mariadb = (status.replicated_gtids, status.flavor == MARIADB)
+    # A recovery gives the server its backup's GTID set before it applies anything.
+    if backup is not None and find_missing_gtids(has.union(status.slave_position), backup):
+        return True
+    is_at_backup = is_file and backup is not None and not find_missing_gtids(backup, has)
+    is_reset = bool(has) and status.has_whole_binlog and status.purged.contains(has)
+    if status.replication is None:
+        # MariaDB logs nothing for a skipped transaction, which may be all that a recovery passed.
+        ends_with_skip = is_mariadb and _goes_beyond(has, has.subtract(skipped))
+        return is_at_backup or (is_reset and not ends_with_skip)
+    # Neither sign is enough after an unfinished recovery. It may have failed at its first transaction, and the binary
+    # log is also reset after a repair by hand.
+    if _goes_beyond(has.subtract(skipped), status.replication.received or GtidSet()):
+        return is_at_backup or is_reset
+    # MySQL gets the GTIDs to skip before it replicates, and loses them only with a backup.
+    return is_reset and not is_mariadb and bool(skipped) and not has.overlaps(skipped)
+
+
+def _goes_beyond(gtids: GtidSet, other: GtidSet) -> bool:
+    """Tell whether `gtids` has a later transaction than `other`, of a server that is in both."""
+    ends = {(uuid, tag): last for uuid, tag, _, last in other.runs()}
+    return any(last > ends.get((uuid, tag), last) for uuid, tag, _, last in gtids.runs())

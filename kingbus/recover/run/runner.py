@@ -1,10 +1,11 @@
 """Performs a point-in-time recovery: requests a plan and temporary replication users from the relay, and makes the
-restored server replicate up to the target.
+restored server replicate up to the target. The server is moved to the next kingbus node if its replica status shows
+that it cannot connect.
 """
 
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
@@ -18,7 +19,6 @@ from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, format_gtid_
 from kingbus.mysql.servers.errors import ServerConnectionLostError
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.statements.statement import QualifiedTableName
-from kingbus.recover.mistakes.history import StoredBinlogApiClient
 from kingbus.recover.plan.left_out import (
     compress_gtid_text,
     decode_gtids_from_request,
@@ -26,8 +26,7 @@ from kingbus.recover.plan.left_out import (
     has_too_many_gtids_to_list,
 )
 from kingbus.recover.plan.roll_forward import find_missing_gtids
-from kingbus.recover.run import checks, renames, reuse, rights, selection, steps, warnings
-from kingbus.recover.run.nodes import RelayNodeSelector
+from kingbus.recover.run import checks, rights, selection, steps, warnings
 from kingbus.recover.run.planning import (
     PLAN_REQUEST_SECONDS_MAX,
     RecoveryOptions,
@@ -52,7 +51,13 @@ a very large transaction or a replication problem.
 REPLICATION_RESTARTS_MAX: Final = 5
 """How many times a recovery restarts the restored server's replication if it keeps stopping immediately."""
 
+NODE_UNREACHABLE_SECONDS_MAX: Final = 15.0
+"""How long a restored server may keep trying to connect to one kingbus node before the recovery points it at the next
+node.
+"""
 
+
+@dataclass(eq=False, repr=False)
 class PointInTimeRecovery:
     """Runs `kingbus recover run`: makes a server that was restored from a backup replicate from the relay up to a
     chosen transaction. All methods block.
@@ -60,23 +65,16 @@ class PointInTimeRecovery:
     The callback `report` receives messages for the operator, and `shown` receives progress updates.
     """
 
-    def __init__(
-        self,
-        api: AdminClient,
-        target: RestoredServer,
-        options: RecoveryOptions,
-        *,
-        report: Callable[[str], None],
-        shown: Callable[[ApplyProgress], None],
-    ) -> None:
-        self._api = api
-        self._target = target
-        self._options = options
-        self.planner = RecoveryPlanner(api, target, options)
-        history = StoredBinlogApiClient(api, options.channel)
-        self.verification = RecoveryVerifier(history, target, options, self.planner, report)
-        self._report = report
-        self._shown = shown
+    api: AdminClient
+    target: RestoredServer
+    options: RecoveryOptions
+    _: KW_ONLY
+    report: Callable[[str], None]
+    shown: Callable[[ApplyProgress], None]
+
+    def __post_init__(self) -> None:
+        self.planner = RecoveryPlanner(self.api, self.target, self.options)
+        self.verification = RecoveryVerifier(self.planner, self.report)
         self._settings: Mapping[str, int] = {}
         """The global variables that the recovery changes on the server, with their temporary values."""
         self._in_memory: Sequence[QualifiedTableName] = ()
@@ -108,12 +106,12 @@ class PointInTimeRecovery:
         Raises KingbusError. Nothing is changed until all checks have passed. If the run is interrupted after that, the
         same command continues where it stopped.
         """
-        self._target.acquire_recovery_lock()
-        has_tags = any(tag for _, tag, _, _ in self._options.skipped_gtids.runs())
-        self._target.require_privileges(
+        self.target.acquire_recovery_lock()
+        has_tags = any(tag for _, tag, _, _ in self.options.skipped_gtids.runs())
+        self.target.require_privileges(
             rights.REQUIRED_RECOVERY_PRIVILEGES + (rights.SKIP_TAGGED_GTID_PRIVILEGES if has_tags else ())
         )
-        status, named = self._target.status(), self._options.backup
+        status, named = self.target.status(), self.options.backup
         checks.check(status, names_backup=named is not None)
         leftover, status = status.replication, self._settle_earlier_recovery(status)
         own = status.locally_written_gtids
@@ -129,12 +127,12 @@ class PointInTimeRecovery:
             if not checks.has_interrupted_recovery(status) and not find_missing_gtids(backup, start):
                 self.verification.require_server_matches_backup(status, named, backup, resets=bool(adopting))
             start = backup if adopting else start
-        elif self._target.gtids_only_emptied_memory_tables(own, status):
+        elif self.target.gtids_only_emptied_memory_tables(own, status):
             adopting = checks.reset_binlog_and_gtids_statements(status, start)
         plan = self.planner.request_plan_from_gtids(status, start)
         checks.require_compatible_with_sources(status, plan, names_backup=named is not None or bool(adopting))
-        channel = self._options.channel
-        reject_unexplained_gtid_gaps(self._api, self._target, status, start, channel, is_named=named is not None)
+        channel = self.options.channel
+        reject_unexplained_gtid_gaps(self.api, self.target, status, start, channel, is_named=named is not None)
         if not plan["complete"]:
             raise RestoredServerError(
                 "the restored server lacks transactions that are in neither log nor archive, so "
@@ -142,14 +140,14 @@ class PointInTimeRecovery:
                 hint="restore a later backup",
             )
         error = checks.missing_commits_before_target_error(plan)
-        if error is not None and not self._options.may_end_at_last_received:
+        if error is not None and not self.options.may_end_at_last_received:
             raise error
         scope = self.planner.determine_table_scope(status, plan)
         if scope is not None and scope.added_patterns:
-            self._report(selection.related_tables_added_message(scope.added_patterns))
+            self.report(selection.related_tables_added_message(scope.added_patterns))
             self.planner.only = [*self.planner.only, *scope.added_patterns]
             plan = self.planner.request_plan_from_gtids(status, start)
-        if not self._options.accepts_dependent_changes:
+        if not self.options.accepts_dependent_changes:
             warnings.reject_dependent_transactions(plan)
         self.verification.reject_migrations_broken_by_skipping(plan, scope)
         if find_missing_gtids(start, GtidSet.parse(plan["end"])):
@@ -166,14 +164,14 @@ class PointInTimeRecovery:
         if leftover is not None:
             self._users.add(leftover.user)
             if self.planner.is_anew:
-                self._target.run_statement(self._target.dialect.reset_replica_all_statement)
-        self._target.run_statements(adopting)
-        self._settings = steps.compute_recovery_settings(self._target.dialect, status.settings)
-        self._report(f"transactions to apply: {plan['transactions']:,}, up to {plan['end']}")
+                self.target.run_statement(self.target.dialect.reset_replica_all_statement)
+        self.target.run_statements(adopting)
+        self._settings = steps.compute_recovery_settings(self.target.dialect, status.settings)
+        self.report(f"transactions to apply: {plan['transactions']:,}, up to {plan['end']}")
         for stage in self._iter_replication_stages(plan, start):
             self._replicate_to_stage_target(stage, plan)
-            self._target.run_statements(steps.mariadb_skip_gtid_statements(self._target.dialect, stage))
-            if stage.gtids_to_skip_at_end and (replication := self._target.read_replica_status()) is not None:
+            self.target.run_statements(steps.mariadb_skip_gtid_statements(self.target.dialect, stage))
+            if stage.gtids_to_skip_at_end and (replication := self.target.read_replica_status()) is not None:
                 # Delete the temporary replication users with which the restored server replicated earlier parts of the
                 # binlog, because the relay allows only a few such users at a time.
                 self._delete_recovery_users(self._users - {replication.user})
@@ -183,8 +181,8 @@ class PointInTimeRecovery:
         return plan
 
     def _report_plan_and_warnings(self, plan: RecoveryPlanData) -> None:
-        if "until" in self._options.recovery_target:
-            self._report(f"the last transaction up to the time given with --until was committed at {plan['time']}")
+        if "until" in self.options.recovery_target:
+            self.report(f"the last transaction up to the time given with --until was committed at {plan['time']}")
         if forgotten := self.planner.forgotten:
             self.verification.report_and_keep_warnings(
                 "an earlier recovery of this server left out "
@@ -194,30 +192,30 @@ class PointInTimeRecovery:
             )
         if given_up := gtids_lost_in_source_change(plan):
             names = abbreviate_gtid_set(given_up)
-            self._report(
+            self.report(
                 f"{names} is left out of the recovery: a former source committed these "
                 "transactions, but after a failover the new source never applied them. Or they are errant "
                 "transactions that all readers went on without"
             )
         keep = self.verification.report_and_keep_warnings
-        keep(*warnings.unreceived_commit_warnings(plan), is_accepted=self._options.may_end_at_last_received)
+        keep(*warnings.unreceived_commit_warnings(plan), is_accepted=self.options.may_end_at_last_received)
         keep(*warnings.recovery_target_warnings(plan))
-        keep(*warnings.skipped_transaction_warnings(plan), is_accepted=self._options.accepts_dependent_changes)
+        keep(*warnings.skipped_transaction_warnings(plan), is_accepted=self.options.accepts_dependent_changes)
 
     def _record_recovered_tables(self, scope: RecoveryTableFilter | None) -> None:
         if scope is not None:
             self.unapplied = scope.filter_effects.get("table_definitions") or []
             texts = (text for text in self.planner.only if text not in scope.added_patterns)
             asked = TablePatterns.from_patterns(texts, scope.table_patterns.ignore_case)
-            tables = sorted(self._target.list_user_tables_and_sequences(), key=str)
+            tables = sorted(self.target.list_user_tables_and_sequences(), key=str)
             recovered = [table for table in tables if selection.is_table_selected(scope.table_patterns, table)]
             self.recovered = list(map(str, recovered))
             self.behind = [
                 str(table) for table in tables if not selection.is_table_selected(scope.table_patterns, table)
             ]
-            self.wanted = renames.select_requested_tables(asked, scope.filter_effects, recovered)
-            self.renamed = renames.current_table_names_at_source(scope.filter_effects, recovered)
-            self.cautions = renames.list_table_name_warnings(asked, scope.filter_effects, self.wanted)
+            self.wanted = selection.select_requested_tables(asked, scope.filter_effects, recovered)
+            self.renamed = selection.current_table_names_at_source(scope.filter_effects, recovered)
+            self.cautions = selection.list_table_name_warnings(asked, scope.filter_effects, self.wanted)
 
     def _settle_earlier_recovery(self, status: RestoredServerStatus) -> RestoredServerStatus:
         """Decide whether this run continues an earlier one, and return the status to start from.
@@ -230,14 +228,14 @@ class PointInTimeRecovery:
             return status
         if not self.planner.is_anew:
             return self._stop_interrupted_replication(status)
-        self._target.run_statement(self._target.dialect.stop_replica_statement)
-        stopped = replace(self._target.status(), replication=None)
+        self.target.run_statement(self.target.dialect.stop_replica_statement)
+        stopped = replace(self.target.status(), replication=None)
         if stopped.executed != status.executed:
             raise RestoredServerError(
                 "the server was still applying transactions, although it has got a new backup",
                 hint="an earlier recovery's replication is stopped now: restore the backup again",
             )
-        checks.check(stopped, names_backup=self._options.backup is not None)
+        checks.check(stopped, names_backup=self.options.backup is not None)
         return stopped
 
     def _stop_interrupted_replication(self, status: RestoredServerStatus) -> RestoredServerStatus:
@@ -259,13 +257,13 @@ class PointInTimeRecovery:
         # never applied, because the restored backup may contain them.
         end = GtidSet.parse(plan["end"]).union(gtids_lost_in_source_change(plan))
         checks.require_not_past_recovery_target(status, end)
-        known = {found["user"]: found for found in self._api.get_recoveries()}
+        known = {found["user"]: found for found in self.api.get_recoveries()}
         recovery = known.get(status.replication.user)
         if recovery is not None or not checks.channel_skips_transactions(status.replication):
             self.planner.earlier = decode_gtids_from_request(recovery["without"] if recovery is not None else [])
-        checks.require_earlier_skips_still_wanted(status, self.planner.earlier, self._options.skipped_gtids)
-        self._target.run_statements([self._target.dialect.stop_replica_statement])
-        status = self._target.status()
+        checks.require_earlier_skips_still_wanted(status, self.planner.earlier, self.options.skipped_gtids)
+        self.target.run_statements([self.target.dialect.stop_replica_statement])
+        status = self.target.status()
         checks.require_not_past_recovery_target(status, end)
         return status
 
@@ -284,9 +282,9 @@ class PointInTimeRecovery:
                 "only": list(self.planner.only),
                 "since": format_gtid_set(scope.filter_start_gtids),
             }
-            self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
-        elif reuse.is_filter_outdated(plan, identity, is_anew=self.planner.is_anew):
-            self._api.put_binlog_syncer_reseeded({"server_uuid": identity}, channel=self._options.channel)
+            self.api.put_binlog_syncer_left_out(body, channel=self.options.channel)
+        elif selection.is_filter_outdated(plan, identity, is_anew=self.planner.is_anew):
+            self.api.put_binlog_syncer_reseeded({"server_uuid": identity}, channel=self.options.channel)
 
     def _record_skipped_gtids(self, status: RestoredServerStatus, plan: RecoveryPlanData) -> None:
         """Record in the cluster which transactions this recovery skips on the restored server. If that server later
@@ -299,9 +297,9 @@ class PointInTimeRecovery:
             "gtid_set": compress_gtid_text(str(self.planner.left_out)),
         }
         try:
-            self._api.put_binlog_syncer_left_out(body, channel=self._options.channel)
+            self.api.put_binlog_syncer_left_out(body, channel=self.options.channel)
         except AdminApiError as error:
-            self._report(
+            self.report(
                 f"the relay cannot record what is left out of this recovery: {error}. If this "
                 "server becomes the source, later recoveries need the same --without"
             )
@@ -312,13 +310,13 @@ class PointInTimeRecovery:
 
         Each stage's temporary replication user is created on the relay only when the stage is reached.
         """
-        end, is_mariadb = GtidSet.parse(plan["end"]), self._target.dialect.is_mariadb
+        end, is_mariadb = GtidSet.parse(plan["end"]), self.target.dialect.is_mariadb
         if not find_missing_gtids(start, end):
             return
-        without = encode_gtids_for_request(self._options.skipped_gtids)
+        without = encode_gtids_for_request(self.options.skipped_gtids)
         # MariaDB can skip transactions in two ways. For a few, stop replication before each and advance gtid_slave_pos.
         # For many, have the relay send them as empty transactions, because each stop takes a second.
-        empties = is_mariadb and has_too_many_gtids_to_list(self._options.skipped_gtids)
+        empties = is_mariadb and has_too_many_gtids_to_list(self.options.skipped_gtids)
         for stop in plan["stops"] if is_mariadb and not empties else ():
             passed, before = transactions(stop["gtid"]), GtidSet.parse(stop["before"])
             if find_missing_gtids(start, before):
@@ -328,8 +326,8 @@ class PointInTimeRecovery:
                 # The transaction to skip is the next one that the restored server would apply. Nothing has to be
                 # replicated first, so no temporary replication user is needed.
                 yield RecoveryReplicationStage(end=before, gtids_to_skip_at_end=passed)
-        left_out = GtidSet() if is_mariadb else self._options.skipped_gtids
-        body = {**self._options.recovery_target, "without": without}
+        left_out = GtidSet() if is_mariadb else self.options.skipped_gtids
+        body = {**self.options.recovery_target, "without": without}
         if empties:
             body["empties"] = True
         yield self._create_replication_stage(body, end, gtids_lost_in_source_change(plan), left_out=left_out)
@@ -345,7 +343,7 @@ class PointInTimeRecovery:
     ) -> RecoveryReplicationStage:
         if self.planner.only:
             body = {**body, "only": list(self.planner.only)}
-        recovery = self._api.post_recoveries(body, channel=self._options.channel, seconds=PLAN_REQUEST_SECONDS_MAX)
+        recovery = self.api.post_recoveries(body, channel=self.options.channel, seconds=PLAN_REQUEST_SECONDS_MAX)
         self._users.add(recovery["user"])
         seen = GtidSet.parse(recovery["end"]["gtid_set"]).subtract(given_up)
         if find_missing_gtids(seen, end) or find_missing_gtids(end, seen):
@@ -363,7 +361,7 @@ class PointInTimeRecovery:
             position=recovery["end"]["position"],
             gtids_to_skip=left_out or GtidSet(),
             gtids_to_skip_at_end=passed or GtidSet(),
-            tls=is_tls_offered(self._api, self._target.dialect),
+            tls=is_tls_offered(self.api, self.target.dialect),
             has_table_filter=bool(self.planner.only),
             memory_tables=self._in_memory,
         )
@@ -372,7 +370,7 @@ class PointInTimeRecovery:
         """Return the addresses of the kingbus nodes from which the restored server can replicate: those given by the
         operator, or else `listeners`. Raises RestoredServerError if there are none.
         """
-        found = self._options.relay_addresses or [Address.parse(text) for text in listeners]
+        found = self.options.relay_addresses or [Address.parse(text) for text in listeners]
         if not found:
             raise RestoredServerError(
                 "no member listens for replicas, so the restored server cannot replicate from the relay",
@@ -385,27 +383,25 @@ class PointInTimeRecovery:
 
         Report progress, and switch to another kingbus node if the current node is unreachable.
         """
-        nodes, standstill = (
-            RelayNodeSelector(stage.relay_node_addresses, now=time.monotonic()),
-            _ReplicationStallDetector(),
-        )
+        nodes = RelayNodeSelector(stage.relay_node_addresses, now=time.monotonic())
+        standstill = _ReplicationStallDetector()
         starts = 0
         while True:
             try:
-                replication, executed = self._target.poll_replication_progress()
+                replication, executed = self.target.poll_replication_progress()
                 step = steps.decide_next_recovery_step(stage, replication, executed)
                 if step is NextRecoveryStep.REACHED:
                     return
                 if replication is not None and replication.user == stage.user:
-                    self._shown(_compute_progress(plan, replication, executed, self._options.skipped_gtids))
+                    self.shown(_compute_progress(plan, replication, executed, self.options.skipped_gtids))
                     if seconds := standstill.stalled_seconds_to_report(executed):
                         why = replication.receive_error or replication.state
-                        self._report(
+                        self.report(
                             f"nothing was applied for {seconds} s during the recovery; the "
                             f"restored server's replication status is: {why}"
                         )
                     if why := nodes.switch_node_if_unreachable(replication, now=time.monotonic()):
-                        self._report(f"{why}; trying {nodes.current_address}")
+                        self.report(f"{why}; trying {nodes.current_address}")
                         step = NextRecoveryStep.ATTACH
                 starts = 0 if step is NextRecoveryStep.WAIT else starts + (step is NextRecoveryStep.START)
                 if starts > REPLICATION_RESTARTS_MAX:
@@ -416,7 +412,7 @@ class PointInTimeRecovery:
                     )
                 self._perform_replication_step(step, stage, nodes.current_address, executed, replication)
             except ServerConnectionLostError as error:
-                self._target.wait_until_reconnected(self._report, error)
+                self.target.wait_until_reconnected(self.report, error)
             time.sleep(PROGRESS_POLL_SECONDS)
 
     def _perform_replication_step(
@@ -427,12 +423,12 @@ class PointInTimeRecovery:
         executed: GtidSet,
         replication: ReplicaStatus | None,
     ) -> None:
-        dialect = self._target.dialect
+        dialect = self.target.dialect
         if step is NextRecoveryStep.START:
-            self._target.run_statements([dialect.start])
+            self.target.run_statements([dialect.start])
         elif step is NextRecoveryStep.ATTACH:
             is_set_up = replication is not None
-            self._target.run_statements(
+            self.target.run_statements(
                 steps.replication_setup_statements(
                     dialect, stage, node, executed=executed, is_set_up=is_set_up, settings=self._settings
                 )
@@ -444,10 +440,10 @@ class PointInTimeRecovery:
         """End the restored server's replication, and raise RestoredServerError unless its GTID set equals the
         recovery's target `end`.
         """
-        if self._target.read_replica_status() is not None:
+        if self.target.read_replica_status() is not None:
             own = {name: status.settings[name] for name in self._settings}
-            self._target.run_statements(steps.replication_teardown_statements(self._target.dialect, own))
-        executed = self._target.read_executed_gtids()
+            self.target.run_statements(steps.replication_teardown_statements(self.target.dialect, own))
+        executed = self.target.read_executed_gtids()
         if find_missing_gtids(executed, end) or find_missing_gtids(end, executed):
             raise RestoredServerError(
                 "after the recovery, the server has the GTID set "
@@ -458,11 +454,11 @@ class PointInTimeRecovery:
 
     def _delete_recovery_users(self, users: set[str]) -> None:
         try:
-            for recovery in self._api.get_recoveries() if users else ():
+            for recovery in self.api.get_recoveries() if users else ():
                 if recovery["user"] in users:
-                    self._api.delete_recoveries({"name": recovery["name"]})
+                    self.api.delete_recoveries({"name": recovery["name"]})
         except AdminApiError as error:
-            self._report(
+            self.report(
                 "the relay will remove the user of this recovery later, because deleting that "
                 f"temporary replication user failed now: {error}"
             )
@@ -502,3 +498,52 @@ def _compute_progress(
         size=plan["bytes"],
         applied_bytes=steps.count_applied_binlog_bytes(plan["files"], *replication.executed_until),
     )
+
+
+class RelayNodeSelector:
+    """Selects the relay node from which the restored server replicates. The `addresses` are tried in the
+    given order.
+    """
+
+    def __init__(self, addresses: Sequence[Address], *, now: float) -> None:
+        self._addresses = addresses
+        self._at = 0
+        self._failed = 0
+        self._denied = 0
+        self._reached_at = now
+        self._was_reached = False
+
+    @property
+    def current_address(self) -> Address:
+        return self._addresses[self._at]
+
+    def switch_node_if_unreachable(self, replication: ReplicaStatus, *, now: float) -> str:
+        """If the restored server has been unable to connect to the current kingbus node for too long, select the next
+        node and return the reason. Otherwise return "".
+
+        A timeout is used because a hanging node causes no replication error. Raises RestoredServerError if the server
+        has never reached any node, or if all nodes refuse its login.
+        """
+        if replication.receives == "Yes":
+            self._was_reached, self._denied = True, 0
+        if replication.receives != "Connecting":
+            self._reached_at = now
+            return ""
+        if now - self._reached_at < NODE_UNREACHABLE_SECONDS_MAX:
+            return ""
+        why = str(replication.receive_error) or f"{self.current_address} does not answer"
+        self._failed += 1
+        if self._failed >= len(self._addresses) and not self._was_reached:
+            raise RestoredServerError(
+                f"the restored server cannot reach any member of the relay cluster: {why}",
+                hint="give a relay address that the restored server can reach: --listener HOST:PORT",
+            )
+        self._denied += replication.is_login_refused
+        if self._denied >= len(self._addresses):
+            raise RestoredServerError(
+                f"the relay no longer knows {replication.user}: the recovery was removed together "
+                "with this temporary replication user",
+                hint="repeat the command to start a new recovery",
+            )
+        self._at, self._reached_at = (self._at + 1) % len(self._addresses), now
+        return why

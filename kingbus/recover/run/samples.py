@@ -11,7 +11,7 @@ from typing import Final
 
 from kingbus.base.api_types import RecoveryPlanData
 from kingbus.base.texts import escape_and_truncate, format_count_with_noun
-from kingbus.mysql.binlog.gtid import GtidSet, iter_gtid_strings
+from kingbus.mysql.binlog.gtid import GtidSet, format_gtid_set, iter_gtid_strings
 from kingbus.mysql.rows.exact_rows import SqlLiteralRowImage
 from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.recover.mistakes.history import StoredBinlogApiClient
@@ -19,6 +19,8 @@ from kingbus.recover.mistakes.log.found import BinlogSearchResult
 from kingbus.recover.mistakes.lookups import RestoredServerRowLookup, RowBeforeAndAfter
 from kingbus.recover.mistakes.table_structures import TableStructure
 from kingbus.recover.plan.roll_forward import find_missing_gtids, parse_single_gtid
+from kingbus.recover.run.checks import reset_binlog_and_gtids_statements
+from kingbus.recover.run.evidence import GTID_SET_CHARS_MAX
 from kingbus.recover.run.logged_rows import (
     BinlogRowSampler,
     ExpectedRowState,
@@ -27,6 +29,7 @@ from kingbus.recover.run.logged_rows import (
     table_structure_with_lookup_key,
 )
 from kingbus.recover.run.target import RestoredServer
+from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus
 from kingbus.recover.search.question import SEARCH_RESULTS_MAX, transactions
 
 SAMPLED_TRANSACTIONS_MAX: Final = 500
@@ -259,4 +262,28 @@ def _describe_row_difference(row: ExpectedRowState, *, is_moved: bool) -> str:
     return (
         f"the row {escape_and_truncate(', '.join(row.key), 100)} of "
         f"{escape_and_truncate(str(row.table_structure.table))} {how}"
+    )
+
+
+def require_sampled_rows_match_gtids(
+    sample: RowSampleResult, status: RestoredServerStatus, start: GtidSet, backup: GtidSet
+) -> None:
+    """Raise RestoredServerError if the rows sampled from the restored server belong to another binlog position than its
+    GTID set `start`.
+
+    `backup` is the GTID set of the named backup, or `start` if no backup was named.
+    """
+    if not sample.is_gtid_set_wrong:
+        return
+    hint = (
+        "name the backup that it holds: --backup PATH or --backup-gtids SET. If that is this one, "
+        "it is not of one moment, like a dump that took no snapshot: restore another backup"
+    )
+    if find_missing_gtids(backup, start):
+        statements = "; ".join(reset_binlog_and_gtids_statements(status, backup))
+        hint = f"if the backup was loaded again, on the server: {statements}; and repeat the command"
+    raise RestoredServerError(
+        "the server's rows are not those of its GTID set "
+        f"{escape_and_truncate(format_gtid_set(start), GTID_SET_CHARS_MAX)}. {sample.difference_summary}",
+        hint=hint,
     )

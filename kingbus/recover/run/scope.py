@@ -9,7 +9,7 @@ from kingbus.base.api_types import OnlyData, PlanRecovery, RecoveryPlanData
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.base.texts import quote_shell_word
 from kingbus.mysql.binlog.gtid import GtidSet, format_gtid_set
-from kingbus.recover.run import renames, reuse, selection
+from kingbus.recover.run import selection
 from kingbus.recover.run.target import RestoredServer
 from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus
 
@@ -53,7 +53,7 @@ def determine_recovery_table_filter(
     reseeded = f"kingbus source reseeded {server_uuid}"
     reseeded += f" --channel {quote_shell_word(channel)}" if channel else ""
     record = plan["filtered_at"].get(server_uuid)
-    if may_add and reuse.is_filter_outdated(plan, server_uuid, is_anew=is_anew):
+    if may_add and selection.is_filter_outdated(plan, server_uuid, is_anew=is_anew):
         record = None
     added = selection.patterns_added_by_earlier_run(record, only, start) if may_add else []
     since = selection.filter_start_gtids(record, [*only, *added], start, reseeded=reseeded)
@@ -81,7 +81,7 @@ def determine_recovery_table_filter(
         is_first
         and may_add
         and (
-            new := renames.list_names_to_add_to_filter(patterns, survey, tables)
+            new := selection.list_names_to_add_to_filter(patterns, survey, tables)
             or selection.list_related_table_patterns(patterns, keys, tables or ())
             or selection.parent_tables_of_future_foreign_keys(patterns, survey, tables or ())
         )
@@ -91,14 +91,14 @@ def determine_recovery_table_filter(
         patterns = TablePatterns.from_patterns([*only, *added], survey["ignores_case"])
     if target is not None and tables is not None:
         if is_first:
-            later = renames.tables_renamed_after_target_time(survey) if may_add else []
+            later = selection.tables_renamed_after_target_time(survey) if may_add else []
             selection.require_each_pattern_matches_table(patterns, survey, tables, later)
-            renames.require_rename_schemas_exist(added, survey, target.read_schema_collations())
+            selection.require_rename_schemas_exist(added, survey, target.read_schema_collations())
         selection.reject_foreign_keys_across_filter(
             patterns, keys, selection.list_related_table_patterns(patterns, keys, tables)
         )
     again = "" if is_first else selection.restore_backup_again_hint(reseeded)
-    renames.check_renames_within_filter(patterns, survey, left_out, again=again)
+    selection.check_renames_within_filter(patterns, survey, left_out, again=again)
     selection.require_transactions_filterable(survey, start, left_out, only=only, leaving_out=leaving_out)
     warnings = list(selection.list_skipped_change_warnings(survey, start, left_out))
     if survey.get("checksum_tables"):

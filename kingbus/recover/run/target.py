@@ -1,24 +1,32 @@
 """Queries and controls the database server that was restored from a backup and is being recovered, reconnecting if the
 connection is lost.
 
-This module makes no decisions, and hides the differences between MySQL and MariaDB.
+This module makes no decisions, and hides the differences between MySQL and MariaDB. A MySQL server's own binlog shows
+whether the GTIDs that it counts as executed really changed data: a transaction that a recovery skipped appears there as
+an empty transaction.
 """
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final
 
+from kingbus.base.crc import crc32
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.security.secrets import Secret
 from kingbus.base.texts import decode_if_bytes
+from kingbus.mysql.binlog.checksum import CRC32_RESIDUE, CRC_BYTES
+from kingbus.mysql.binlog.errors import MalformedEventError
+from kingbus.mysql.binlog.event_types import FILE_EVENT_TYPES, GTID_EVENT_TYPES, HEARTBEAT_TYPES, EventType
 from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.mysql.binlog.header import EVENT_TYPE_OFFSET, is_marked_ignorable
 from kingbus.mysql.binlog.mariadb_gtid import MYSQL, MariadbGtidPosition
 from kingbus.mysql.rows.errors import NotReproducibleInSqlError
+from kingbus.mysql.rows.row_counts import TableRowCounter
 from kingbus.mysql.rows.sessions import SESSION_SETUP_STATEMENTS, SET_NON_STRICT_MODE_SQL
 from kingbus.mysql.servers import sighting
 from kingbus.mysql.servers.client import BlockingDatabaseClient, RowByColumnName
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
-from kingbus.mysql.servers.errors import ServerConnectionLostError, ServerRefusedError
+from kingbus.mysql.servers.errors import ServerConnectionLostError, ServerError, ServerRefusedError
 from kingbus.mysql.servers.foreign_keys import ForeignKey, read_foreign_keys
 from kingbus.mysql.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
 from kingbus.mysql.servers.privileges import PrivilegeRequirements
@@ -28,18 +36,16 @@ from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.statements.statement import (
     CHANGE_KIND_DELETE,
     CHANGE_KIND_UPDATE,
+    QUERY_EVENT_TYPES,
     SYSTEM_SCHEMAS,
     SYSTEM_SCHEMAS_SQL,
+    ParsedBinlogStatement,
     QualifiedTableName,
+    parse_query_event,
 )
 from kingbus.recover.mistakes.errors import UndoRefusedError
 from kingbus.recover.mistakes.table_structures import SchemaReader, TableStructure
 from kingbus.recover.run import rights
-from kingbus.recover.run.own_log import (
-    changed_no_application_data,
-    gtids_only_emptied_memory_tables,
-    was_gtid_applied_not_skipped,
-)
 from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus
 
 LOGIN_SECONDS_MAX: Final = 30.0
@@ -70,6 +76,8 @@ _STATUS_VARIABLES: Final = (
     *sighting.ROW_LOSS_RISK_VARIABLES,
 )
 _USER_TABLES_SQL: Final = f"tables WHERE table_schema NOT IN {SYSTEM_SCHEMAS_SQL}"
+
+_NON_TRANSACTION_EVENT_TYPES: Final = HEARTBEAT_TYPES | FILE_EVENT_TYPES
 
 
 class RestoredServer:
@@ -132,23 +140,69 @@ class RestoredServer:
 
     def was_gtid_applied_not_skipped(self, gtid: GtidSet, executed: GtidSet) -> bool | None:
         """Tell from the server's binlog whether it really applied the changes of `gtid`, rather than skipping it with
-        an empty transaction. Return None if unknown, as always on MariaDB.
+        an empty transaction.
+
+        Return None if unknown: always on MariaDB, and if the binary log is disabled or purged. `gtid` must be part of
+        `executed`. If it has several GTIDs, one applied transaction is enough.
         """
         if self.dialect.is_mariadb:
             return None
-        return was_gtid_applied_not_skipped(self._client, gtid, executed)
+        found = None
+        try:
+            for event in self._client.stream_binlog_events(executed.subtract(gtid)):
+                if event[EVENT_TYPE_OFFSET] in GTID_EVENT_TYPES:
+                    found = False
+                elif not _changes_nothing(event):
+                    return True
+        except ServerError:
+            return None
+        return found
 
     def gtids_changed_no_user_data(self, gtids: GtidSet, executed: GtidSet) -> bool:
-        """Tell whether the server's binary log proves that these GTIDs changed no application data."""
+        """Tell whether the server's binary log proves that these GTIDs changed no application data.
+
+        Changes to system tables, such as a new password, are allowed, and so is emptying MEMORY tables.
+        """
         if not gtids or self.dialect.is_mariadb:
             return not gtids
-        return changed_no_application_data(self._client, gtids, executed, self._list_tables_by_engine("'MEMORY'"))
+        in_memory = self._list_tables_by_engine("'MEMORY'")
+        left = gtids.count()
+        try:
+            for event in self._client.stream_binlog_events(executed.subtract(gtids)):
+                kind = event[EVENT_TYPE_OFFSET]
+                left -= kind in GTID_EVENT_TYPES
+                schemas = [TableRowCounter(event).schema] if kind == EventType.TABLE_MAP else []
+                if kind in QUERY_EVENT_TYPES:
+                    statement = _parse_query_event(event)
+                    if statement.may_change_unlisted_tables:
+                        return False
+                    if not _statement_empties_table(statement, in_memory):
+                        schemas = [table.schema for table in statement.tables]
+                if kind == EventType.TRANSACTION_PAYLOAD or not set(schemas) <= set(SYSTEM_SCHEMAS):
+                    return False
+        except ServerError, MalformedEventError:
+            return False
+        return not left
 
     def gtids_only_emptied_memory_tables(self, gtids: GtidSet, status: RestoredServerStatus) -> bool:
-        """Tell whether the server's binary log proves that these GTIDs only emptied its MEMORY tables."""
+        """Tell whether the server's binary log proves that these GTIDs only emptied its MEMORY tables. MySQL logs
+        such a transaction when it first opens a MEMORY table after a restart.
+        """
         if not (gtids and status.memory_tables) or self.dialect.is_mariadb:
             return False
-        return gtids_only_emptied_memory_tables(self._client, gtids, status.executed, status.memory_tables)
+        executed, in_memory = status.executed, status.memory_tables
+        left = gtids.count()
+        try:
+            for event in self._client.stream_binlog_events(executed.subtract(gtids)):
+                kind = event[EVENT_TYPE_OFFSET]
+                if kind in GTID_EVENT_TYPES or _changes_nothing(event):
+                    continue
+                if kind not in QUERY_EVENT_TYPES or not _statement_empties_table(_parse_query_event(event), in_memory):
+                    return False
+                left -= 1
+        except ServerError, MalformedEventError:
+            return False
+        return not left
 
     def require_privileges(self, needs: PrivilegeRequirements) -> None:
         """Raise RestoredServerError if the MySQL user lacks any of the privileges `needs` on the restored server."""
@@ -450,3 +504,23 @@ class RestoredServer:
         # If the server has several replication channels, return a named channel. A recovery uses only the default
         # channel, so a named channel belongs to someone else and must make the recovery refuse this server.
         return min(channels, key=lambda channel: not channel.name, default=None)
+
+
+def _parse_query_event(event: bytes) -> ParsedBinlogStatement:
+    return parse_query_event(event[:-CRC_BYTES] if crc32(event) == CRC32_RESIDUE else event)
+
+
+def _statement_empties_table(statement: ParsedBinlogStatement, tables: Collection[QualifiedTableName]) -> bool:
+    is_emptying = statement.verb in {"TRUNCATE", "DELETE"} and len(statement.tables) == 1
+    return is_emptying and statement.tables[0] in tables
+
+
+def _changes_nothing(event: bytes) -> bool:
+    is_of_file = event[EVENT_TYPE_OFFSET] in _NON_TRANSACTION_EVENT_TYPES
+    return is_of_file or is_marked_ignorable(event) or _is_begin_or_commit(event)
+
+
+def _is_begin_or_commit(event: bytes) -> bool:
+    """Tell whether the event is a Query event with only BEGIN or COMMIT. The event may end in a checksum."""
+    texts = b"\0BEGIN", b"\0COMMIT"
+    return event.endswith(texts) or event[:-CRC_BYTES].endswith(texts)

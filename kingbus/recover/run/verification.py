@@ -13,7 +13,6 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.errors import ServerError
 from kingbus.mysql.statements.statement import ALL_TABLES, QualifiedTableName
 from kingbus.recover.mistakes.data_migrations import ACCEPT_INEXACT_OPTION, make_refusal
-from kingbus.recover.mistakes.history import StoredBinlogApiClient
 from kingbus.recover.mistakes.log.found import BinlogSearchResult, is_logged_after
 from kingbus.recover.mistakes.row_files import KEYS_FILE_SUFFIX
 from kingbus.recover.plan.dependence import INDIRECT_STATEMENT_KIND
@@ -24,11 +23,9 @@ from kingbus.recover.run.migrations import (
     find_migrations_affected_by_skipping,
     gtids_up_to_recovery_target,
 )
-from kingbus.recover.run.planning import RecoveryOptions, RecoveryPlanner
-from kingbus.recover.run.samples import RowSampleResult
+from kingbus.recover.run.planning import RecoveryPlanner
+from kingbus.recover.run.samples import RowSampleResult, require_sampled_rows_match_gtids
 from kingbus.recover.run.scope import RecoveryTableFilter
-from kingbus.recover.run.start import require_sampled_rows_match_gtids
-from kingbus.recover.run.target import RestoredServer
 from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus
 from kingbus.recover.search.question import transactions
 
@@ -44,17 +41,8 @@ class RecoveryVerifier:
     All methods block. The callback `report` prints messages for the operator.
     """
 
-    def __init__(
-        self,
-        history: StoredBinlogApiClient,
-        target: RestoredServer,
-        options: RecoveryOptions,
-        planner: RecoveryPlanner,
-        report: Callable[[str], None],
-    ) -> None:
-        self._history = history
-        self._target = target
-        self._options = options
+    def __init__(self, planner: RecoveryPlanner, report: Callable[[str], None]) -> None:
+        self._history, self._target, self._options = planner.history, planner.target, planner.options
         self._planner = planner
         self._report = report
         self.migrations = MigrationFindings()

@@ -1,7 +1,7 @@
 """Searches the relay's binlog, including archived files, for transactions by time, GTID, table or SQL text.
 | module | contains |
 |---|---|
-| `question`, `criteria`, `transaction_search` | a search's options, conditions and main loop |
+| `question`, `criteria`, `transaction_search` | a search's options, conditions, main loop and XA outcomes |
 | `whole_log`, `file_scan` | reading local and archived binlog files in order |
 | `prefilter`, `scanner`, `descriptions` | finding and describing the matching transactions |
 | `renames` | earlier and later names of the searched tables |
@@ -9,6 +9,6 @@
 | `times`, `commit_times` | parsing times, and computing commit times |
 | `time_search`, `cutoff_warnings` | the binlog position for a time, and out-of-order commit times near it |
 | `stop_position` | the position at which a point-in-time recovery stops |
-| `xa_outcomes`, `limits` | the outcomes of XA transactions, and what a search cannot find |
-| `ranges`, `table_log` | reading chosen transactions or tables' events for an undo |
+| `limits` | what a search cannot find |
+| `ranges` | reading chosen transactions or tables' events for an undo |
 """

@@ -67,23 +67,14 @@ class TransactionTimes:
     """When the transaction reached a relay that was caught up; 0 if unknown."""
 
 
-def estimate_commit_times(
-    batch: DecodedEventBatch, packets: int, *, first: int = 0, file: FileRow | None = None
-) -> Int64Array:
-    """Return the commit time, in microseconds, of each transaction that starts in the batch's packets `first` to
-    `packets` - 1.
-
-    Logged times are corrected by when the relay received the batch. The archive does not keep that time for each batch,
-    so the time at which the binlog `file` was last received is used instead.
-    """
-    return read_transaction_times(batch, packets, first=first, file=file).commit_time
-
-
 def read_transaction_times(
     batch: DecodedEventBatch, packets: int, *, first: int = 0, file: FileRow | None = None
 ) -> TransactionTimes:
     """Return the estimated commit time of each transaction that starts in the batch's packets `first` to `packets` - 1,
     together with the logged and received times from which the estimate was made.
+
+    Logged times are corrected by when the relay received the batch. The archive does not keep that time for each batch,
+    so the time at which the binlog `file` was last received is used instead.
     """
     starts = batch.transaction_packets
     chosen = slice(np.searchsorted(starts, first), np.searchsorted(starts, packets))

@@ -20,7 +20,6 @@ from kingbus.mysql.binlog.mariadb_order import (
 from kingbus.recover.search.commit_times import (
     MICROSECONDS_PER_SECOND,
     TransactionTimes,
-    estimate_commit_times,
     read_transaction_times,
 )
 from kingbus.relay.log.log_end import BinlogStopPosition
@@ -190,7 +189,7 @@ def _last_commit_time(batch: DecodedEventBatch, packets: int, file: FileRow) -> 
     """Return the commit time, in microseconds, of the last transaction that starts in the first `packets` packets of a
     batch of binlog events, or 0 if none starts there.
     """
-    times = estimate_commit_times(batch, packets, file=file)
+    times = read_transaction_times(batch, packets, file=file).commit_time
     return int(times[-1]) if len(times) else 0
 
 

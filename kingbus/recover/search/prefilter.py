@@ -23,6 +23,7 @@ from kingbus.mysql.statements.statement import (
     INSERT,
     QualifiedTableName,
 )
+from kingbus.recover.search.commit_times import BoolArray
 from kingbus.recover.search.criteria import SearchCriteria
 from kingbus.relay.log.contents import (
     ANNOTATION_EVENT_MASK,
@@ -44,7 +45,6 @@ _PREFILTER_WORDS_MAX: Final = 3
 because each word costs one pass over the data.
 """
 
-_BoolArray = npt.NDArray[np.bool_]
 
 _ROW_EVENT_TYPES_BY_KIND: Final = {
     kind: build_event_type_mask(*(type_ for type_, does in CHANGE_KIND_BY_ROW_EVENT_TYPE.items() if does == kind))
@@ -110,7 +110,7 @@ class CandidateEventFinder:
         compressed = np.flatnonzero(types == EventType.QUERY_COMPRESSED)
         return np.union1d(compressed, self._find_candidate_query_events(batch, types))
 
-    def may_have_enough_rows(self, batch: DecodedEventBatch, starts: Int64Array, count: int) -> _BoolArray:
+    def may_have_enough_rows(self, batch: DecodedEventBatch, starts: Int64Array, count: int) -> BoolArray:
         """Return a flag for each transaction that says whether the transaction could have changed at least `min_rows`
         rows, assuming that each row takes at least one byte of row events.
         """

@@ -29,8 +29,13 @@ from kingbus.recover.search.limits import (
     format_missing_connection_id_warning,
 )
 from kingbus.recover.search.stop_position import RecoveryStopPointNotFoundError
-from kingbus.recover.search.transaction_search import TransactionSearch, find_transactions_around_time
-from kingbus.recover.search.xa_outcomes import XA_PREPARED_OUTCOME, XA_ROLLED_BACK_OUTCOME, resolve_xa_outcomes
+from kingbus.recover.search.transaction_search import (
+    XA_PREPARED_OUTCOME,
+    XA_ROLLED_BACK_OUTCOME,
+    TransactionSearch,
+    find_transactions_around_time,
+    resolve_xa_outcomes,
+)
 from kingbus.relay.log.served_rows import ReadableBinlog, ReadOnlyChannelState
 from kingbus.relay.state.gaps import gtids_purged_before_first_file, missing_before
 

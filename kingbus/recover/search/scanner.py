@@ -21,7 +21,6 @@ from kingbus.mysql.binlog.gtid import GtidSet, format_gtid
 from kingbus.recover.search.commit_times import (
     CLOCK_TOLERANCE_MICROSECONDS,
     BoolArray,
-    estimate_commit_times,
     read_transaction_times,
 )
 from kingbus.recover.search.connections import CONNECTION_ID_NOT_LOGGED, CONNECTION_ID_NOT_READ, read_connection_ids
@@ -126,7 +125,7 @@ class BinlogFileSearcher:
             self._filter_by_connection_id(batch, starts, count, allowed[:closed], matters[:closed])
         stops = [*starts[1:].tolist(), count]
         selected = np.flatnonzero((matters & allowed)[:closed]).tolist()
-        times = estimate_commit_times(batch, count, file=self._file) if selected else starts
+        times = read_transaction_times(batch, count, file=self._file).commit_time if selected else starts
         gtids = _format_gtids_of_transactions(batch, selected)
         for turn, (number, gtid) in enumerate(zip(selected, gtids, strict=True)):
             if len(found) >= limit:
@@ -142,7 +141,7 @@ class BinlogFileSearcher:
             found += self._build_result_if_matching(begun, batch, stops[number])
         if closed < len(starts) and allowed[-1]:
             last = int(starts[-1])
-            (committed,) = estimate_commit_times(batch, count, first=last, file=self._file).tolist()
+            (committed,) = read_transaction_times(batch, count, first=last, file=self._file).commit_time.tolist()
             (gtid,) = _format_gtids_of_transactions(batch, [len(starts) - 1])
             self._open = self._start_reading_transaction(batch, last, gtid, committed)
             self._open.has_candidate_events = bool(matters[-1])

@@ -2,14 +2,9 @@
 
 `runner` performs the undo in one transaction over the connection of `session`, and `reports` holds the result. `plans`
 and `preparation` read the options, the binlog and the table definitions. `stages`, `stage_tables` and `table_work`
-build and run the SQL for one table, and `preview` predicts the outcome for a dry run, for which `reinsertion` is the
-shortcut after a plain DELETE.
+build and run the SQL for one table, and `preview` predicts the outcome for a dry run.
 
 `checks`, `hazards` and `rights` refuse unsafe undos. `former_definitions` checks later DDL, and `triggers` handles
-triggers. `rotations` and `swaps` handle tables that were replaced since, and `shadow_tables` and `unknown_copies` the
-copies made by online schema changes.
-
-`announcement` tells the event journal of an applied undo.
-
+triggers. `swaps` handles tables that were replaced since, and `shadow_tables` the copies made by schema changes.
 `later_changes` lists what has happened since the mistake.
 """

@@ -1,19 +1,25 @@
 """Refuses an undo if old row events cannot be decoded reliably, because a later ALTER TABLE changed a column and the
-binlog lacks its former signedness, character set or ENUM members.
+binlog lacks its former signedness, character set or ENUM members, as it may without `binlog_row_metadata=FULL`. Small
+non-negative numbers and ASCII text mean the same regardless. An UPDATE is reverted even if unrelated columns are
+undecodable, by decoding only the columns that are still certain.
 
-The undo is still allowed if the server proves that the ALTER TABLE did not rebuild the table, because only a rebuild
+The undo is also allowed if the server proves that the ALTER TABLE did not rebuild the table, because only a rebuild
 changes stored values. For example, appending ENUM members needs no rebuild, but reordering them does.
 """
 
 from collections.abc import Collection, Iterator
 from itertools import chain
+from typing import Final
 
 from kingbus.base.errors import KingbusError
+from kingbus.mysql.rows.column_map import UnknownOldColumnDefinition, UnloggedColumnAttribute
+from kingbus.mysql.rows.errors import TableAlteredError
+from kingbus.mysql.rows.sessions import NULL
 from kingbus.mysql.statements.alterations import analyze_ddl_effects
 from kingbus.mysql.statements.schema_changes import REDEFINED, list_schema_changes
-from kingbus.mysql.statements.statement import QualifiedTableName
+from kingbus.mysql.statements.statement import CHANGE_KIND_UPDATE, QualifiedTableName
 from kingbus.mysql.statements.table_history import trace_column_changes
-from kingbus.recover.mistakes.columns.ambiguous_values import value_depends_on_unknown_type
+from kingbus.recover.mistakes.columns.former_types import BITS_BY_INTEGER_TYPE
 from kingbus.recover.mistakes.errors import UndoRefusedError
 from kingbus.recover.mistakes.log.changes import row_changes_of_event
 from kingbus.recover.mistakes.log.decoders import RowDecoderCache
@@ -23,6 +29,54 @@ from kingbus.recover.mistakes.log.spools import group_by_table_map
 from kingbus.recover.mistakes.log.timeline import DdlTimeline
 from kingbus.recover.mistakes.table_structures import TableStructure
 from kingbus.recover.undo.session import Session
+
+_ASCII_INCOMPATIBLE_CHARSETS: Final = frozenset({"ucs2", "utf16", "utf16le", "utf32", "swe7"})
+
+
+def skip_undecodable_altered_columns(
+    mistake: UnwantedTransactions, structure: TableStructure, decoders: RowDecoderCache
+) -> None:
+    """Tell `decoders` to skip the columns whose old values a later ALTER TABLE has made impossible to decode reliably.
+
+    This applies only if the transactions to undo merely updated the table, and the skipped columns are neither key
+    columns nor were changed by those updates.
+    """
+    table, use = structure.table, mistake.uses[structure.table]
+    history = mistake.schema_history(table)
+    if use.row_change_kinds != {CHANGE_KIND_UPDATE} or not structure.key or not history.changes_columns:
+        return
+    maps = {(run.table_map_event, run.ddl_position) for run in mistake.iter_row_event_groups(table)}
+
+    def are_certain(*names: str) -> bool:
+        try:
+            for table_map, point in maps:
+                decoders.map_to_current_columns(table, table_map, point, names)
+        except TableAlteredError:
+            return False
+        return True
+
+    if are_certain():
+        return
+    needed = {
+        *structure.key,
+        *(name for key in structure.foreign_keys_from_children for name in key.referenced_columns),
+        *(name for key in structure.foreign_keys_to_parents for name in key.columns),
+    }
+    for column in trace_column_changes(history.steps):
+        if any(spec.is_generated for _, spec in column.definitions_by_statement):
+            # Always decode a column that DDL has defined as generated, because its values may have been computed from
+            # the wrong values that are being undone.
+            needed.add(column.new_name.lower())
+    names = [each.name.lower() for each in structure.columns if not each.is_hidden]
+    only = tuple(name for name in names if name in needed or are_certain(name))
+    if not are_certain(*only):
+        return
+    for runs in group_by_table_map(mistake.iter_row_event_groups(table)):
+        decoder = decoders.decoder_for_table_map(table, runs[0].table_map_event, runs[0].ddl_position, only)
+        decoder.decode_row_events([event for run in runs for event in run.events])
+        if decoder.has_lost_updates:
+            return
+    decoders.only[table] = only
 
 
 def check_altered_columns_decodable(
@@ -169,3 +223,22 @@ def _update_time_predates_ddl(
             (table.schema, table.name, end, header.server_id),
         )
     )
+
+
+def value_depends_on_unknown_type(unknown: UnknownOldColumnDefinition, literal: str) -> bool:
+    """Tell whether the logged value `literal` depends on the unknown part of its column's former definition. For
+    example, the byte 0xFF is 255 in an unsigned TINYINT, but -1 in a signed TINYINT.
+    """
+    then = unknown.assumed_old_definition
+    if literal in {"", NULL}:
+        return False
+    if unknown.unlogged_attribute is UnloggedColumnAttribute.MEMBERS:
+        return not literal.startswith("0")
+    # If the column's former signedness is unknown, only values in the positive signed range are unambiguous. The
+    # literal may have a fraction, because the column may be a DECIMAL now.
+    if unknown.unlogged_attribute is UnloggedColumnAttribute.SIGN:
+        return not 0 <= int(literal.partition(".")[0]) < 1 << BITS_BY_INTEGER_TYPE[then.type] - 1
+    raw = bytes.fromhex(literal[2:-1]) if literal.startswith("X") else literal[1:-1].encode()
+    if unknown.unlogged_attribute is UnloggedColumnAttribute.PADDING:
+        return len(raw) < then.max_length_bytes
+    return bool(raw) and (not raw.isascii() or b"\0" in raw or then.charset in _ASCII_INCOMPATIBLE_CHARSETS)

@@ -17,6 +17,7 @@ from kingbus.mysql.servers.foreign_keys import follow_cascades
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, INSERT, QualifiedTableName
 from kingbus.mysql.statements.table_history import trace_column_changes
 from kingbus.recover.mistakes.data_migrations import (
+    DROPPED,
     RESTATED,
     WIDENED,
     DataMigrationFinder,
@@ -26,7 +27,6 @@ from kingbus.recover.mistakes.data_migrations import (
 from kingbus.recover.mistakes.history import StoredBinlogApiClient
 from kingbus.recover.mistakes.log.decoders import RowDecoderCache
 from kingbus.recover.mistakes.log.found import BinlogSearchResult
-from kingbus.recover.mistakes.log.later_updates import DROPPED
 from kingbus.recover.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.recover.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.recover.undo.former_definitions import find_unconverted_columns

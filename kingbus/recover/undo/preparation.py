@@ -12,8 +12,8 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.rows.definitions import ColumnDefinition
 from kingbus.mysql.rows.errors import NotReproducibleInSqlError
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, QualifiedTableName
-from kingbus.recover.mistakes.errors import UndoRefusedError
-from kingbus.recover.mistakes.history import StoredBinlogApiClient, format_table_search_parameter
+from kingbus.recover.mistakes.errors import NoRowImagesError, UndoRefusedError
+from kingbus.recover.mistakes.history import StoredBinlogApiClient, format_table_search_parameter, read_ddl_timeline
 from kingbus.recover.mistakes.log.decoders import RowDecoderCache
 from kingbus.recover.mistakes.log.former_keys import (
     ddl_drops_no_cascading_foreign_key,
@@ -26,20 +26,17 @@ from kingbus.recover.mistakes.log.found import BinlogSearchResult, gtid_set_of_t
 from kingbus.recover.mistakes.log.later_log import LaterChangeCollector
 from kingbus.recover.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.recover.mistakes.log.mistakes import UnwantedTransactions
-from kingbus.recover.mistakes.log.needed_columns import skip_undecodable_altered_columns
-from kingbus.recover.mistakes.migrations import read_ddl_timeline
 from kingbus.recover.mistakes.table_structures import SchemaReader, TableStructure
 from kingbus.recover.undo import hazards, rights, triggers
 from kingbus.recover.undo.checks import UndoSafetyChecks
-from kingbus.recover.undo.former_definitions import check_altered_columns_decodable
+from kingbus.recover.undo.former_definitions import check_altered_columns_decodable, skip_undecodable_altered_columns
 from kingbus.recover.undo.later_changes import LaterChanges
 from kingbus.recover.undo.plans import UndoOptions, UndoPlan
 from kingbus.recover.undo.reports import UndoReport
-from kingbus.recover.undo.rotations import check_renamed_table_not_copied
 from kingbus.recover.undo.session import Session
-from kingbus.recover.undo.shadow_tables import ShadowTableDetector
+from kingbus.recover.undo.shadow_tables import ShadowTableDetector, find_originals_of_table_copies
+from kingbus.recover.undo.swaps import check_renamed_table_not_copied
 from kingbus.recover.undo.table_work import TableUndo
-from kingbus.recover.undo.unknown_copies import find_originals_of_table_copies
 
 
 class UndoPlanner:
@@ -47,24 +44,35 @@ class UndoPlanner:
     definitions, and fills in the undo's plan and report. No row is changed.
     """
 
-    def __init__(self, session: Session, options: UndoOptions, report: UndoReport, plan: UndoPlan) -> None:
+    def __init__(self, session: Session, options: UndoOptions, report: UndoReport) -> None:
         self._session = session
         self._options = options
         self._report = report
-        self._plan = plan
-        self._checks = UndoSafetyChecks(session, options, report, plan)
+        self.plan = UndoPlan()
+        self.checks = UndoSafetyChecks(session, options, report, self.plan)
 
     def build_plan_from_relay(self, history: StoredBinlogApiClient, file: IO[bytes], bar: ProgressBarUpdate) -> None:
         """Download the transactions to undo, and the later changes to their tables, from the relay into the temporary
         `file`. Then read the tables' definitions from the server, and fill in the undo's plan.
         """
+        try:
+            self._read_plan_from_relay(history, file, bar)
+        except NoRowImagesError as error:
+            # The transactions have no row events. If a table is system-versioned, report that instead, because MariaDB
+            # logs changes to transaction-versioned tables as statements whatever the binlog_format.
+            catalogue = self._session.create_schema_reader()
+            for table in error.tables:
+                catalogue.check_not_system_versioned(table)
+            raise
+
+    def _read_plan_from_relay(self, history: StoredBinlogApiClient, file: IO[bytes], bar: ProgressBarUpdate) -> None:
         session, report = self._session, self._report
         executed = session.read_executed_gtids()
         lacking = history.wait_and_get_missing_gtids(executed, is_mariadb=session.is_mariadb)
         selected = history.find_selected_transactions(self._options.transaction_selection, report.selection, lacking)
         found = {transaction["gtid"]: transaction for transaction in selected}
         report.gtids = list(reversed(found))
-        self._checks.check_target_server(list(found.values()), executed)
+        self.checks.check_target_server(list(found.values()), executed)
         ignores_case = bool(session.query_rows("SELECT @@lower_case_table_names")[0][0])
         timeline = read_ddl_timeline(history, selected, report.selection.tables, executed, ignores_case=ignores_case)
         mistake = UnwantedTransactions(file, timeline)
@@ -72,12 +80,12 @@ class UndoPlanner:
         history.stream_transactions(
             list(found.values()), mistake, begin_progress_bar_phase(bar, "reading the log", size)
         )
-        self._plan.undo_event_bytes = mistake.spool.size
+        self.plan.undo_event_bytes = mistake.spool.size
         self._check_transactions_have_rows(found, mistake)
         catalogue = session.create_schema_reader()
         shadow_tables = ShadowTableDetector(mistake, catalogue, session.query_rows)
         report.notes += shadow_tables.exclude_shadow_tables()
-        self._plan.shadow_tables = shadow_tables.shadows
+        self.plan.shadow_tables = shadow_tables.shadows
         self._check_later_ddl_kept_rows(mistake)
         # Read the table definitions now, before the final binlog search for DDL. They are read again once the tables
         # are locked, so that no concurrent ALTER TABLE goes unnoticed.
@@ -91,7 +99,7 @@ class UndoPlanner:
         structures = [structure for structure in structures if structure.table not in journals]
         mistake.uses = {table: use for table, use in mistake.uses.items() if table not in journals}
         if "connection" not in self._options.transaction_selection.search_conditions:
-            self._plan.originals = find_originals_of_table_copies(mistake, structures, catalogue, session.query_rows)
+            self.plan.originals = find_originals_of_table_copies(mistake, structures, catalogue, session.query_rows)
         searched, executed = executed, session.read_executed_gtids()
         lacking = lacking or history.wait_and_get_missing_gtids(executed, is_mariadb=session.is_mariadb)
         _check_no_recent_ddl(history, executed.subtract(searched), structures)
@@ -104,7 +112,7 @@ class UndoPlanner:
         others = executed.subtract(gtid_set_of_transactions(selected))
         if hazards.VALUES_ONLY_OPTION not in self._options.accepted_risk_options:
             history.stream_later_transactions(found[report.gtids[-1]], later, bar)
-            self._plan.is_table_written_later = lambda table: any(
+            self.plan.is_table_written_later = lambda table: any(
                 history.iter_transactions_after(
                     selected[0], others, page=1, table=format_table_search_parameter([table])
                 )
@@ -112,8 +120,8 @@ class UndoPlanner:
             later.mark_indirectly_written_tables(catalogue)
             later.is_whole = not unseen
             later.unread |= dict(_find_altered_parent_tables(structures, mistake))
-        self._plan.total_event_bytes = mistake.spool.size
-        self._plan.was_never_undone = later.is_certain_no_undo_ran_before
+        self.plan.total_event_bytes = mistake.spool.size
+        self.plan.was_never_undone = later.is_certain_no_undo_ran_before
         for table, use in mistake.uses.items():
             steps = mistake.schema_history(table).steps
             known = [
@@ -123,15 +131,15 @@ class UndoPlanner:
             if self._is_table_created_after(table, max(known)):
                 text = f"{table} was created or altered since, and the log does not show how"
                 does = "goes on, if you know that its columns and their order are the same"
-                self._plan.log_hazards.append(hazards.UndoHazard(text, hazards.ASSUME_UNALTERED_OPTION, does))
+                self.plan.log_hazards.append(hazards.UndoHazard(text, hazards.ASSUME_UNALTERED_OPTION, does))
         decoders = self._add_tables_to_plan(catalogue, structures, mistake, later)
         for structure in structures:
             self._doubt(
                 *check_renamed_table_not_copied(session, catalogue, structure, mistake.schema_history(structure.table))
             )
             check_altered_columns_decodable(session, structure, mistake, later, decoders)
-        since = LaterChanges(session, self._plan, history, mistake, decoders, own=selected, others=others)
-        self._plan.suspected_migrations = since.find()
+        since = LaterChanges(session, self.plan, history, mistake, decoders, own=selected, others=others)
+        self.plan.suspected_migrations = since.find()
         report.transactions_since, report.counted_all = since.count_transactions()
         report.is_provable = later.is_whole
 
@@ -142,8 +150,8 @@ class UndoPlanner:
         catalogue = self._session.create_schema_reader()
         structures = self._read_undoable_table_definitions(catalogue, list(mistake.uses))
         later = LaterChangeCollector(mistake, structures)
-        later.is_whole = self._plan.undoes_latest_transactions = True
-        self._plan.undo_event_bytes = self._plan.total_event_bytes = mistake.spool.size
+        later.is_whole = self.plan.undoes_latest_transactions = True
+        self.plan.undo_event_bytes = self.plan.total_event_bytes = mistake.spool.size
         self._add_tables_to_plan(catalogue, structures, mistake, later)
 
     def _add_tables_to_plan(
@@ -154,7 +162,7 @@ class UndoPlanner:
         later: LaterChangeCollector,
     ) -> RowDecoderCache:
         session, report = self._session, self._report
-        self._plan.schema_reader = catalogue
+        self.plan.schema_reader = catalogue
         decoders = RowDecoderCache(
             _read_columns_by_table(catalogue, structures, later), mistake.timeline, is_mariadb=session.is_mariadb
         )
@@ -162,7 +170,7 @@ class UndoPlanner:
             skip_undecodable_altered_columns(mistake, structure, decoders)
         for number, structure in enumerate(reversed(structures)):
             logged = TableChangeDecoder(mistake, later, structure, decoders, session.query_rows, self._options.limit)
-            self._plan.tables.append(TableUndo(session, logged, number, self._checks.check_hazards_accepted))
+            self.plan.tables.append(TableUndo(session, logged, number, self.checks.check_hazards_accepted))
             report.triggers += [
                 f"trigger {trigger.name} on {trigger.kind.upper()} of {structure.table}"
                 for trigger in structure.triggers
@@ -211,8 +219,8 @@ class UndoPlanner:
             if found and not ddl_drops_no_cascading_foreign_key(timeline, point, names):
                 tables = () if ddl.parsed_statement.may_change_unlisted_tables else ddl.parsed_statement.tables
                 if not tables or any(may_be_child(timeline.current_table_name(it, point)) for it in tables):
-                    self._plan.log_hazards += found
-        self._plan.log_hazards += [
+                    self.plan.log_hazards += found
+        self.plan.log_hazards += [
             hazards.make_replaced_table_hazard(table)
             for table in find_tables_replaced_by_rename(timeline)
             if table.schema in schemas
@@ -220,10 +228,8 @@ class UndoPlanner:
             and may_be_child(table)
         ]
         for structure in structures:
-            keys, use = (
-                [key for key in structure.foreign_keys_from_children if key.on_delete_rule],
-                uses.get(structure.table),
-            )
+            keys = [key for key in structure.foreign_keys_from_children if key.on_delete_rule]
+            use = uses.get(structure.table)
             if keys and use and were_foreign_keys_added_after(timeline, max(use.names_by_ddl_position), keys):
                 use.cascading_kinds.remove(CHANGE_KIND_DELETE)
 
@@ -268,7 +274,7 @@ class UndoPlanner:
         )
 
     def _doubt(self, *texts: str) -> None:
-        self._plan.log_hazards += map(hazards.make_doubt, texts)
+        self.plan.log_hazards += map(hazards.make_doubt, texts)
 
 
 def _check_no_recent_ddl(history: StoredBinlogApiClient, newest: GtidSet, structures: Sequence[TableStructure]) -> None:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from kingbus.base.texts import format_count_with_noun
-from kingbus.recover.mistakes.summary import SelectionSummary
+from kingbus.recover.mistakes.finding import SelectionSummary
 
 
 @dataclass(slots=True, kw_only=True)

@@ -1,35 +1,37 @@
 """Runs `kingbus recover undo`: reads the transactions to revert, compares their rows with the current tables, restores
-the rows, verifies the result, and commits everything in one transaction.
+the rows, verifies the result, and commits everything in one transaction. `announce_undo` then tells the cluster's event
+journal.
 
 A dry run compares the rows without locking them, and predicts the outcome without changing the real tables.
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from itertools import chain
 from pathlib import Path
-from typing import IO, Final
+from typing import Final
 
+from kingbus.admin.api.client import AdminClient
+from kingbus.base.api_types import AppliedUndo
 from kingbus.base.errors import KingbusError
 from kingbus.base.progress import ProgressBarUpdate, begin_progress_bar_phase
+from kingbus.base.texts import escape_and_truncate
 from kingbus.mysql.rows.sessions import SET_NON_STRICT_MODE_SQL
 from kingbus.mysql.servers.errors import ServerError, ServerRefusedError
+from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.mysql.statements.programs import find_tables_in_program_writes
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, INSERT
 from kingbus.recover.mistakes.data_migrations import ACCEPT_DEPENDENT_CLI_FLAG, ACCEPT_INEXACT_OPTION
-from kingbus.recover.mistakes.errors import NoRowImagesError, UndoRefusedError
-from kingbus.recover.mistakes.history import StoredBinlogApiClient
+from kingbus.recover.mistakes.errors import UndoRefusedError
 from kingbus.recover.mistakes.log.later_log import UNDO_MARKER_SAVEPOINT_NAME
-from kingbus.recover.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.recover.mistakes.log.parent_keys import ParentKeyReuseDetector
 from kingbus.recover.mistakes.row_files import KEYS_FILE_SUFFIX, list_rows_needing_backfill, write_rows_to_json_file
 from kingbus.recover.mistakes.table_structures import Trigger
 from kingbus.recover.undo import triggers
-from kingbus.recover.undo.checks import UndoSafetyChecks
 from kingbus.recover.undo.hazards import RUN_TRIGGERS_OPTION
-from kingbus.recover.undo.plans import UndoOptions, UndoPlan
+from kingbus.recover.undo.plans import UndoOptions
 from kingbus.recover.undo.preparation import UndoPlanner
-from kingbus.recover.undo.preview import DryRunConstraintChecker
-from kingbus.recover.undo.reinsertion import preview_reinsertion
+from kingbus.recover.undo.preview import DryRunConstraintChecker, preview_reinsertion
 from kingbus.recover.undo.reports import TableUndoReport, UndoReport
 from kingbus.recover.undo.session import (
     DEADLOCK_ERROR_CODE,
@@ -37,6 +39,7 @@ from kingbus.recover.undo.session import (
     MISSING_PARENT_ERROR_CODES,
     Session,
 )
+from kingbus.recover.undo.shadow_tables import check_no_table_copy_undone
 from kingbus.recover.undo.stages import (
     SET_SERVER_TIME_ZONE_SQL,
     SET_UTC_TIME_ZONE_SQL,
@@ -44,16 +47,18 @@ from kingbus.recover.undo.stages import (
     count_orphan_rows_sql,
 )
 from kingbus.recover.undo.table_work import TableUndo
-from kingbus.recover.undo.unknown_copies import check_no_table_copy_undone
 
 _DEADLOCK_ATTEMPTS_MAX: Final = 10
 _FOREIGN_KEY_PASSES_MAX: Final = 20
+
+REQUEST_SECONDS_MAX: Final = 5.0
 
 
 class TransactionUndoRunner:
     """Reverts the row changes of selected transactions on a database server, and records the results in `report`.
 
-    After an error the caller must close the session, which rolls back any changes.
+    Let `planner` fill in the plan before `run`. After an error the caller must close the session, which rolls back any
+    changes.
     """
 
     def __init__(
@@ -68,24 +73,9 @@ class TransactionUndoRunner:
         self._session = session
         self._options = options
         self._report = report
-        self._plan = UndoPlan()
-        self._checks = UndoSafetyChecks(session, options, report, self._plan)
-        self._preparation = UndoPlanner(session, options, report, self._plan)
+        self.planner = UndoPlanner(session, options, report)
+        self._plan, self._checks = self.planner.plan, self.planner.checks
         self._is_changed = False
-
-    def build_plan_from_relay(self, history: StoredBinlogApiClient, file: IO[bytes], bar: ProgressBarUpdate) -> None:
-        try:
-            self._preparation.build_plan_from_relay(history, file, bar)
-        except NoRowImagesError as error:
-            # The transactions have no row events. If a table is system-versioned, report that instead, because MariaDB
-            # logs changes to transaction-versioned tables as statements whatever the binlog_format.
-            catalogue = self._session.create_schema_reader()
-            for table in error.tables:
-                catalogue.check_not_system_versioned(table)
-            raise
-
-    def plan_unreplicated_undo(self, mistake: UnwantedTransactions) -> None:
-        self._preparation.plan_unreplicated_undo(mistake)
 
     def run(self, bar: ProgressBarUpdate) -> None:
         """Revert the selected transactions, or only report the expected effects if this is a dry run."""
@@ -381,3 +371,26 @@ def _iterate_with_progress(bar: ProgressBarUpdate, verb: str, tables: Sequence[T
         bar(description=f"{verb} {work.structure.table}")
         yield work
         bar(advance=1)
+
+
+def announce_undo(api: AdminClient, channel: str, session: Session, report: UndoReport) -> str:
+    """Report a committed undo. Return a note if that fails, because the undo stands anyway."""
+    tables = (each.table for each in report.tables if each.insert or each.delete or each.update)
+    ends = dict.fromkeys(report.gtids[-1:] + report.gtids[:1])
+    body: AppliedUndo = {
+        "address": report.target,
+        "transactions": len(report.gtids),
+        "gtids": escape_and_truncate(" ... ".join(ends), 150),
+        "tables": escape_and_truncate(", ".join(tables), 150),
+        "rows": report.planned_row_count,
+        "skipped": report.rows_changed_since_count,
+    }
+    with suppress(KingbusError):
+        column = "''" if session.is_mariadb else "@@server_uuid"
+        uuid, server_id = session.query_rows(f"SELECT {column}, @@server_id")[0]
+        body["identity"] = derive_server_identity(uuid, server_id)
+    try:
+        api.post_events_undo(body, channel=channel, seconds=REQUEST_SECONDS_MAX)
+    except KingbusError as error:
+        return f"the undo is committed, but `kingbus events` may not show it: {error}"
+    return ""

@@ -1,7 +1,11 @@
-"""Checks online schema changes that replaced a table with a copy after the transactions to undo.
+"""Checks the tables that were replaced after the transactions to undo, by a copy or by a new table with the old name.
 
-The copying may have transformed the rows, and the binlog shows only its results. An undo cannot apply the same
-transformation to the rows that it restores.
+The copying of an online schema change may have transformed the rows, and the binlog shows only its results. An undo
+cannot apply the same transformation to the rows that it restores.
+
+If a table was renamed and a new one took its name, the DDL looks the same whether the table was archived or its rows
+were copied into the new table. If they were copied, an undo in the renamed table would miss the table that the
+application uses.
 """
 
 from collections import defaultdict
@@ -10,22 +14,33 @@ from functools import partial
 from itertools import islice, takewhile
 from typing import Final
 
+# ruff: noqa: S608 - the names are quoted
+from kingbus.base.texts import quote_sql_identifier
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.rows.sessions import NULL
 from kingbus.mysql.servers.errors import ServerRefusedError
 from kingbus.mysql.statements.statement import INSERT, QualifiedTableName
-from kingbus.mysql.statements.table_history import ColumnHistory, OnlineSchemaChangeCopy, trace_column_changes
+from kingbus.mysql.statements.table_history import (
+    ColumnHistory,
+    OnlineSchemaChangeCopy,
+    TableDdlHistory,
+    trace_column_changes,
+)
 from kingbus.recover.mistakes.data_migrations import SuspectedMigration
+from kingbus.recover.mistakes.errors import UndoRefusedError
 from kingbus.recover.mistakes.history import StoredBinlogApiClient, format_table_search_parameter
 from kingbus.recover.mistakes.log.decoders import RowDecoderCache
 from kingbus.recover.mistakes.log.found import BinlogSearchResult, is_logged_after
 from kingbus.recover.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.recover.mistakes.log.transactions import TransactionReader
+from kingbus.recover.mistakes.table_structures import SchemaReader, TableStructure
 from kingbus.recover.undo.session import Session
 
 _COPY_TRANSACTIONS_MAX: Final = 50_000
 _SAMPLED_TRANSACTIONS_MAX: Final = 50
 _SAMPLE_BYTES_MAX: Final = 64 << 20
+
+_COPY_DETECTION_SAMPLE_ROWS: Final = 1000
 
 
 def check_online_schema_change_copies(
@@ -138,7 +153,7 @@ def _find_uncopied_columns(session: Session, logged: TableChangeDecoder, copied:
 def _is_column_default(session: Session, logged: TableChangeDecoder, column: str, value: str) -> bool:
     if value == NULL or not value.strip("X'0.:- e"):
         return True
-    query = f"SELECT DEFAULT({column}) <=> {value} FROM {logged.structure.table.sql} LIMIT 1"  # noqa: S608
+    query = f"SELECT DEFAULT({column}) <=> {value} FROM {logged.structure.table.sql} LIMIT 1"
     try:
         return any(is_default for (is_default,) in session.query_rows(query))
     # The server rejects DEFAULT() if the column has no default, or if its default is an expression.
@@ -150,3 +165,54 @@ def _has_constant_default(added: ColumnHistory) -> bool:
     return not any(
         it.default is None or it.is_generated or it.is_auto_increment for _, it in added.definitions_by_statement
     )
+
+
+def check_renamed_table_not_copied(
+    session: Session, catalogue: SchemaReader, structure: TableStructure, history: TableDdlHistory
+) -> Iterator[str]:
+    """Check a table to undo that has since been renamed, and whose former name now belongs to a new table. Raise
+    UndoRefusedError if the rows seem to have been copied to the new table, where the undo would miss them.
+
+    Otherwise yield a warning for each such new table that is not empty, because the rows may have been changed while
+    they were copied.
+    """
+    for step, table in history.tables_reusing_name:
+        if _tables_may_share_rows(session, catalogue, structure, table):
+            reason = f"{table} may have got its rows, and would stay as the mistake left them"
+            raise UndoRefusedError(f"{structure.table} {step.describe_table_change(reason)}")
+        query = f"SELECT * FROM {table.sql} LIMIT 10"
+        if catalogue.is_readable_base_table(table) and session.query_rows(query):
+            yield (
+                f"the undo's rows are put back in the renamed table {structure.table}, whose former name {step} gave "
+                f"to {table}; check that the rows were not copied to that new table: {query}"
+            )
+
+
+def _tables_may_share_rows(
+    session: Session, catalogue: SchemaReader, old: TableStructure, new: QualifiedTableName
+) -> bool:
+    """Tell whether the rows of the table `old` may have been copied into the table `new`, by looking up a sample of the
+    new table's rows in the old table.
+
+    Equal keys alone are no evidence, because AUTO_INCREMENT starts at 1 again in a new table.
+    """
+    common = {it.name.lower() for it in catalogue.read_column_definitions(new) if not it.is_hidden}
+    common &= {it.name.lower() for it in old.columns}
+    if 2 * len(common) < len(old.columns):
+        return False
+    names = sorted(map(quote_sql_identifier, common))
+    key = list(map(quote_sql_identifier, old.key)) if common.issuperset(old.key) else []
+    alike = [f"(CAST(o.{it} AS BINARY) <=> CAST(n.{it} AS BINARY))" for it in names if it not in key]
+    # Treat two rows with the same key as copies if most of their other columns match, because the copying or the
+    # application may have changed some values.
+    if key and alike:
+        alike = [f"{' + '.join(alike)} > {len(alike) // 2}"]
+    condition = " AND ".join([*(f"o.{it} = n.{it}" for it in key), *alike])
+    for order in [f"ORDER BY {it} {way}" for it in key[:1] for way in ("", "DESC")] or [""]:
+        sample = f"SELECT {', '.join(names)} FROM {new.sql} {order} LIMIT {_COPY_DETECTION_SAMPLE_ROWS}"
+        found = session.query_with_time_limit(
+            f"SELECT 1 FROM ({sample}) n JOIN {old.table.sql} o ON {condition} LIMIT 1"
+        )
+        if found is None or found:
+            return True
+    return False

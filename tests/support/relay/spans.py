@@ -12,11 +12,9 @@ from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.recover.plan.dependents import find_dependent_transactions
 from kingbus.recover.plan.filter_survey import predict_filter_effects
 from kingbus.recover.plan.plan_start import gtids_before_position
-from kingbus.recover.search.ranges import read_file_ranges
+from kingbus.recover.search.ranges import read_file_ranges, read_table_transactions
 from kingbus.recover.search.stop_position import find_end_at_time, find_recovery_stop_position
-from kingbus.recover.search.table_log import read_table_transactions
-from kingbus.recover.search.transaction_search import find_transactions_around_time
-from kingbus.recover.search.xa_outcomes import resolve_xa_outcomes
+from kingbus.recover.search.transaction_search import find_transactions_around_time, resolve_xa_outcomes
 from kingbus.relay.log.file_content import read_chunk
 from kingbus.relay.log.noting import EntryGroupSummaryBuilder
 from kingbus.relay.log.spans import runs

@@ -1,14 +1,17 @@
 """Matches the columns of an old row image in the binlog with the table's current columns, and checks that later ALTER
 TABLE statements did not change the stored values.
 
-The matching uses the table map event, the current table definition, and the DDL statements in between.
+The matching uses the table map event, the current table definition, and the DDL statements in between. The event may
+have no column names. Columns that no ALTER TABLE has moved or dropped are still in their former order. Moved or dropped
+columns may have been anywhere, so every position that fits the logged column types is tried.
 """
 
 import re
-from collections.abc import Collection, Iterator, Sequence
-from dataclasses import replace
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, replace
 from itertools import pairwise, product
-from typing import Final
+from typing import Final, TypeAlias
 
 from kingbus.mysql.rows.agreement import (
     BINLOG_TYPES_BY_SQL_TYPE,
@@ -37,9 +40,8 @@ from kingbus.recover.mistakes.columns.former_types import (
     describe_lossy_type_change,
     is_wider_integer,
     keeps_enum_member_numbers,
+    make_old_to_new_literal_converter,
 )
-from kingbus.recover.mistakes.columns.places import FormerColumnOrder, find_possible_column_orders
-from kingbus.recover.mistakes.columns.widening import make_old_to_new_literal_converter
 
 _IF_EXISTS_CLAUSES_MAX: Final = 8
 _PAD_CHAR_SQL_MODE_BIT: Final = 1 << 31
@@ -59,6 +61,21 @@ without a DEFAULT.
 """
 _DROP_INDEX_PATTERN: Final = re.compile(r"(?i)\bDROP\s+(?:INDEX|KEY|CONSTRAINT)\b")
 
+SEARCHABLE_MOVED_COLUMNS_MAX: Final = 8
+"""The maximum number of columns moved by ALTER TABLE for which the table's former column order is searched. Each moved
+column doubles the search time.
+"""
+
+FormerColumnOrder: TypeAlias = tuple[ColumnHistory | None, ...]
+"""A table's former column order, as in an old table map event. None stands for a column that has been dropped since, or
+whose values are not needed.
+"""
+_ColumnSearchState: TypeAlias = tuple[int, frozenset[ColumnHistory], int]
+"""A state of the search that assigns a table's columns to their positions in an old table map event. The tuple holds
+the number of never-moved columns assigned so far, the columns moved by ALTER TABLE that are still unassigned, and the
+number of dropped columns still unassigned.
+"""
+
 
 def map_logged_to_current_columns(
     history: TableDdlHistory, mapped: DecodedTableMap, defined: Sequence[ColumnDefinition], only: Collection[str] = ()
@@ -75,36 +92,32 @@ def map_logged_to_current_columns(
     return _LoggedToCurrentColumnMatcher(history, mapped, defined, only).build_column_map()
 
 
+@dataclass(eq=False, repr=False)
 class _LoggedToCurrentColumnMatcher:
-    def __init__(
-        self,
-        history: TableDdlHistory,
-        mapped: DecodedTableMap,
-        defined: Sequence[ColumnDefinition],
-        only: Collection[str],
-    ) -> None:
-        self._only = only
-        self._history = history
-        self._mapped = mapped
-        self._defined = defined
-        self._name = f"{mapped.schema}.{mapped.name}"
-        self._places = {it.name.lower(): at for at, it in enumerate(defined) if not it.is_hidden}
-        self._changes_key = any(step.table_effects.changes_primary_key for step in history.steps)
-        self._conversions = [step for step in history.steps if step.table_effects.converts_charset]
+    history: TableDdlHistory
+    mapped: DecodedTableMap
+    defined: Sequence[ColumnDefinition]
+    only: Collection[str]
+
+    def __post_init__(self) -> None:
+        self._name = f"{self.mapped.schema}.{self.mapped.name}"
+        self._places = {it.name.lower(): at for at, it in enumerate(self.defined) if not it.is_hidden}
+        self._changes_key = any(step.table_effects.changes_primary_key for step in self.history.steps)
+        self._conversions = [step for step in self.history.steps if step.table_effects.converts_charset]
         self._found = OldToCurrentColumnMap()
 
     def build_column_map(self) -> OldToCurrentColumnMap:
-        found, logged = self._found, self._mapped.columns
+        found, logged = self._found, self.mapped.columns
         columns, order = self._find_former_column_order()
         order += (None,) * (len(logged) - len(order))
         found.places = tuple(self._places[each.new_name.lower()] if each else None for each in order)
         found.logged_definitions = tuple(self._former_column_definition(each, at) for at, each in enumerate(order))
         kept = [at for at, each in enumerate(order) if each]
         unnamed = [replace(logged[at], has_logged_name=False) for at in kept]
-        check_table_map_matches(replace(self._mapped, columns=unnamed), [found.logged_definitions[at] for at in kept])
+        check_table_map_matches(replace(self.mapped, columns=unnamed), [found.logged_definitions[at] for at in kept])
         for at, place in enumerate(found.places):
             if place is not None and (
-                widen := make_old_to_new_literal_converter(found.logged_definitions[at], self._defined[place])
+                widen := make_old_to_new_literal_converter(found.logged_definitions[at], self.defined[place])
             ):
                 found.literal_converters[at] = widen
         for each in columns:
@@ -118,10 +131,10 @@ class _LoggedToCurrentColumnMatcher:
         return found
 
     def _is_column_needed(self, column: ColumnHistory) -> bool:
-        return column.new_name.lower() in (self._only or self._places)
+        return column.new_name.lower() in (self.only or self._places)
 
     def _current_definition(self, column: ColumnHistory) -> ColumnDefinition:
-        return self._defined[self._places[column.new_name.lower()]]
+        return self.defined[self._places[column.new_name.lower()]]
 
     def _make_table_altered_error(self, step: LoggedDdlStatement, reason: str) -> TableAlteredError:
         return TableAlteredError(f"{self._name} {step.describe_table_change(reason)}")
@@ -135,9 +148,9 @@ class _LoggedToCurrentColumnMatcher:
         }
         if len(readings) == 1:
             return readings.popitem()[1]
-        steps = [step for step in self._history.steps if step.table_effects.columns]
+        steps = [step for step in self.history.steps if step.table_effects.columns]
         if not steps or not self._places:
-            check_table_map_matches(self._mapped, self._defined)
+            check_table_map_matches(self.mapped, self.defined)
             raise TableAlteredError(
                 f"the table {self._name} was altered by a DDL statement that is not in the log, "
                 "so its older row events cannot be decoded"
@@ -145,7 +158,7 @@ class _LoggedToCurrentColumnMatcher:
         for each in trace_column_changes(steps):
             if each.old_name and each.moved_or_dropped_by:
                 reason = f"the log does not show where column {each.old_name} stood"
-                if not any(it.has_logged_name for it in self._mapped.columns):
+                if not any(it.has_logged_name for it in self.mapped.columns):
                     reason += "; binlog_row_metadata=FULL prevents this for future changes"
                 raise self._make_table_altered_error(each.moved_or_dropped_by, reason)
         raise self._make_table_altered_error(
@@ -158,9 +171,9 @@ class _LoggedToCurrentColumnMatcher:
 
         The names are used only if applying the later DDL to them produces exactly the current columns.
         """
-        logged = [each.name for each in self._mapped.columns if each.has_logged_name]
-        for names in (logged, [each.name for each in self._history.initial_columns or ()]):
-            columns = trace_column_changes(self._history.steps, names)
+        logged = [each.name for each in self.mapped.columns if each.has_logged_name]
+        for names in (logged, [each.name for each in self.history.initial_columns or ()]):
+            columns = trace_column_changes(self.history.steps, names)
             by_name = {each.old_name: each for each in columns if each.old_name}
             if (
                 [each.new_name.lower() for each in columns if each.new_name] == list(self._places)
@@ -172,7 +185,7 @@ class _LoggedToCurrentColumnMatcher:
                 return
 
     def _former_orders_from_column_types(self) -> Iterator[tuple[list[ColumnHistory], FormerColumnOrder]]:
-        steps = self._history.steps
+        steps = self.history.steps
         count = sum(each.has_if_exists_clause for step in steps for each in step.table_effects.columns)
         for guesses in product((True, False), repeat=count) if count <= _IF_EXISTS_CLAUSES_MAX else ():
             changed = trace_column_changes(steps, guesses=guesses)
@@ -195,14 +208,14 @@ class _LoggedToCurrentColumnMatcher:
 
         If the event lists more columns, the extra columns must be hidden columns that the server created for indexes.
         """
-        extra, steps = len(self._mapped.columns) - count, self._history.steps
-        hidden = len(self._defined) - len(self._places)
+        extra, steps = len(self.mapped.columns) - count, self.history.steps
+        hidden = len(self.defined) - len(self._places)
         if extra > hidden:
             return any(_DROP_INDEX_PATTERN.search(step.statement.text) for step in steps)
         return extra in {0, hidden} or (extra > 0 and bool(steps))
 
     def _matches_logged_column_at(self, column: ColumnHistory, at: int) -> bool:
-        logged = self._mapped.columns[at]
+        logged = self.mapped.columns[at]
         if logged.has_logged_name:
             return logged.name.lower() == column.old_name.lower()
         if column.definitions_by_statement or not column.new_name:
@@ -224,7 +237,7 @@ class _LoggedToCurrentColumnMatcher:
         return replace(now, is_nullable=logged.is_nullable) if self._changes_key else now
 
     def _former_column_definition(self, column: ColumnHistory | None, at: int) -> ColumnDefinition:
-        logged = self._mapped.columns[at]
+        logged = self.mapped.columns[at]
         if column is None:
             return replace(
                 definition_from_table_map(logged, _DROPPED_COLUMN_PLACEHOLDER), name=logged.name, charset="binary"
@@ -245,7 +258,7 @@ class _LoggedToCurrentColumnMatcher:
                 return definition_from_table_map(logged, now)
         if not column.definitions_by_statement:
             return self._unmodified_column_definition(column, logged)
-        if known := self._history.known_initial_columns.get(column.old_name.lower()):
+        if known := self.history.known_initial_columns.get(column.old_name.lower()):
             like = definition_from_ddl(known, now)
             if logged.collation is not None:
                 like = replace(like, charset=now.charset)
@@ -283,7 +296,7 @@ class _LoggedToCurrentColumnMatcher:
                 column.old_name and is_wider_integer(then, new)
             ):
                 yield step, reason
-        known = self._history.known_initial_columns.get(column.old_name.lower())
+        known = self.history.known_initial_columns.get(column.old_name.lower())
         specs = (
             [(column.definitions_by_statement[0][0], known), *column.definitions_by_statement]
             if known
@@ -322,10 +335,8 @@ class _LoggedToCurrentColumnMatcher:
         """Record which parts of a column's former definition, such as its signedness or character set, neither the
         table map event nor the logged DDL reveals.
         """
-        now, known = (
-            self._current_definition(column),
-            self._history.known_initial_columns.get(column.old_name.lower()),
-        )
+        now = self._current_definition(column)
+        known = self.history.known_initial_columns.get(column.old_name.lower())
         # Only the first ALTER TABLE that redefined the column can have started from an unknown signedness or unknown
         # ENUM members. Later redefinitions start from a definition that the binlog shows.
         steps = [column.definitions_by_statement[0][0]]
@@ -360,7 +371,7 @@ class _LoggedToCurrentColumnMatcher:
             )
 
     def _ddl_specifies_charset(self, column: ColumnHistory) -> bool:
-        of_table = any(step.table_effects.default_charset for step in self._history.steps)
+        of_table = any(step.table_effects.default_charset for step in self.history.steps)
         return of_table or any(spec.charset for _, spec in column.definitions_by_statement)
 
     def _record_added_column_default(self, column: ColumnHistory) -> None:
@@ -416,3 +427,36 @@ def _default_may_be_rounded(value: str, then: ColumnDefinition, now: ColumnDefin
     if then.type == "float":
         return now.type != "float" and value.strip("'") not in {"NULL", "0", "1"}
     return then.type != "double" and digits > (then.precision if then.scale is None else then.scale)
+
+
+def find_possible_column_orders(
+    columns: Sequence[ColumnHistory],
+    fits: Callable[[ColumnHistory, int], bool],
+    matters: Callable[[ColumnHistory], bool] = bool,
+) -> list[FormerColumnOrder]:
+    """Find the orders that a table's `columns` may have had before ALTER TABLE moved or dropped some of them. `fits`
+    tells whether a column matches the type that was logged at a position.
+
+    At most two orders are returned, which is enough to show that the order is ambiguous.
+    """
+    fixed = [each for each in columns if not each.moved_or_dropped_by]
+    moved = frozenset(each for each in columns if each.moved_or_dropped_by and each.new_name)
+    dropped = [each for each in columns if not each.new_name]
+    if len(moved) > SEARCHABLE_MOVED_COLUMNS_MAX:
+        return []
+    states: dict[_ColumnSearchState, list[FormerColumnOrder]] = {(0, moved, len(dropped)): [()]}
+    for place in range(len(columns)):
+        following: dict[_ColumnSearchState, list[FormerColumnOrder]] = defaultdict(list)
+        for (count, left, gaps), orders in states.items():
+            ways: list[tuple[ColumnHistory | None, _ColumnSearchState]] = [
+                (each, (count, left - {each}, gaps)) for each in left if fits(each, place)
+            ]
+            if count < len(fixed) and fits(fixed[count], place):
+                ways.append((fixed[count], (count + 1, left, gaps)))
+            if gaps and any(fits(each, place) for each in dropped):
+                ways.append((None, (count, left, gaps - 1)))
+            for column, state in ways:
+                longer = [(*it, column if column and matters(column) else None) for it in orders]
+                following[state] = list(dict.fromkeys(following[state] + longer))[:2]
+        states = following
+    return [order for orders in states.values() for order in orders]

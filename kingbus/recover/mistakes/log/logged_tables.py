@@ -1,11 +1,20 @@
 """Decodes the row events of one table for `kingbus recover undo`, producing SQL literals that fit the table's current
 columns.
+
+It finds the columns that a later ALTER TABLE added and computed from other columns. If the transactions to undo had
+damaged those other columns, the added column holds wrong values that an undo cannot repair.
+
+It also tracks the rows that were inserted after the transactions to undo, and that still exist. Such a row may be a
+deleted row that the application has recreated under a new key, which the undo would then duplicate.
 """
 
+import hashlib
 import heapq
 import re
+import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import chain, zip_longest
+from contextlib import closing
+from itertools import chain, islice, zip_longest
 from operator import itemgetter
 from typing import Final
 
@@ -15,7 +24,8 @@ from kingbus.mysql.rows.errors import NotReproducibleInSqlError
 from kingbus.mysql.rows.exact_rows import SqlLiteralRowImage
 from kingbus.mysql.rows.sessions import NULL
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, INSERT, QualifiedTableName
-from kingbus.recover.mistakes.columns.widening import constant_to_row_literal
+from kingbus.mysql.statements.table_history import TableDdlHistory, trace_column_changes
+from kingbus.recover.mistakes.columns.former_types import constant_to_row_literal
 from kingbus.recover.mistakes.errors import UndoRefusedError
 from kingbus.recover.mistakes.log.changes import (
     EarlierUndoRowChange,
@@ -27,21 +37,29 @@ from kingbus.recover.mistakes.log.changes import (
     RowImagePair,
     complete_after_image,
     net_changes_of_keyless_table,
+    open_temporary_sqlite,
+    row_key_of_image,
 )
-from kingbus.recover.mistakes.log.copied_values import find_inputs_of_computed_columns
 from kingbus.recover.mistakes.log.decoders import RowDecoderCache
-from kingbus.recover.mistakes.log.key_moves import read_parent_key_changes
-from kingbus.recover.mistakes.log.key_weights import KeyCollationNormalizer
 from kingbus.recover.mistakes.log.later_log import LaterChangeCollector
 from kingbus.recover.mistakes.log.mistakes import UnwantedTransactions
-from kingbus.recover.mistakes.log.new_rows import LaterInsertedRowCounter
-from kingbus.recover.mistakes.log.parent_keys import ParentKeyReuseDetector
+from kingbus.recover.mistakes.log.parent_keys import (
+    KeyCollationNormalizer,
+    ParentKeyReuseDetector,
+    read_parent_key_changes,
+)
 from kingbus.recover.mistakes.log.spools import RowEventGroup, group_by_table_map
 from kingbus.recover.mistakes.table_structures import TableStructure
 
 _ROW_LABEL_COLUMNS_MAX: Final = 4
 _UPDATED_AT_NAME_PATTERN: Final = re.compile(r"(?i)(last|date)?_?(updated?|modified|changed)_?(at|on|date|time|ts)?")
 """Matches the usual names of a column that stores the time of a row's last change."""
+
+_COLUMN_EXPRESSION_PATTERN: Final = re.compile(r"(?is)\b(?:DEFAULT|AS)\b(.*)")
+_AFTER_CLAUSE_PATTERN: Final = re.compile(r"(?i)\bAFTER\s+[`\w]+")
+
+_REPORTED_VALUE_CHARS_MAX: Final = 4000
+_DELETE_NEW_ROW_SQL: Final = "DELETE FROM new WHERE rowid = (SELECT rowid FROM new WHERE key = ? LIMIT 1)"
 
 
 class TableChangeDecoder:
@@ -351,3 +369,78 @@ def _is_updated_at_column(column: ExactlyComparableColumn) -> bool:
     """
     is_time = column.type in {"datetime", "timestamp"}
     return column.updates_itself or (is_time and bool(_UPDATED_AT_NAME_PATTERN.fullmatch(column.name)))
+
+
+def find_inputs_of_computed_columns(history: TableDdlHistory, present: list[str]) -> Iterator[tuple[str, str]]:
+    """Find columns that ALTER TABLE added with a DEFAULT or generation expression, and yield each column that the
+    expression mentions, with the message for refusing an undo of that column.
+
+    Each yielded name is the current name in lower case, or "" for a dropped column. `present` lists the table's current
+    non-generated columns.
+    """
+    columns = trace_column_changes(history.steps)
+    names = [(name, name) for name in present]
+    names += [(each.old_name, each.new_name) for each in columns if each.old_name]
+    names += [(spec.name, each.new_name) for each in columns for _, spec in each.definitions_by_statement]
+    for column in columns:
+        if column.old_name or column.new_name.lower() not in present:
+            continue
+        step, spec = column.definitions_by_statement[0]
+        is_computed = spec.is_generated or (spec.default is None and not spec.defaults_to_current_timestamp)
+        if is_computed and (
+            found := _COLUMN_EXPRESSION_PATTERN.search(_AFTER_CLAUSE_PATTERN.sub("", step.statement.text))
+        ):
+            for then, now in names:
+                if now != column.new_name and re.search(rf"(?i)(?<!\w){re.escape(then)}(?!\w)", found[1]):
+                    yield (
+                        now.lower(),
+                        step.describe_table_change(
+                            f"column {column.new_name} was computed from {then} when it was added"
+                        ),
+                    )
+
+
+class LaterInsertedRowCounter:
+    """Counts the rows that were inserted into one table after the transactions to undo and still exist, so that the
+    undo can warn of possible duplicates.
+
+    Rows are identified by the columns at the indexes `key`, or by all columns if `key` is empty. The warning shows the
+    columns at the indexes `named`.
+    """
+
+    def __init__(self, key: Sequence[int], named: Sequence[int], limit: int) -> None:
+        self.count = 0
+        self.first: list[SqlLiteralRowImage] = []
+        """The identifying values of the oldest rows that were inserted after the transactions to undo. The undo's
+        report lists these rows.
+        """
+        self._key = key
+        self._named = named
+        self._limit = limit
+
+    def track_inserts(self, steps: Iterable[RowImagePair]) -> Iterator[RowImagePair]:
+        """Yield the row changes `steps` unchanged, while noting the rows inserted by transactions that are not being
+        undone. At the end, store the number of such rows that still exist in `count`, and the oldest rows in `first`.
+        """
+        with closing(open_temporary_sqlite()) as rows:
+            rows.execute("CREATE TABLE new (key, name)")
+            rows.execute("CREATE INDEX k ON new (key)")
+            for step in steps:
+                if isinstance(step, LaterRowChange):
+                    self._record_later_change(rows, step)
+                yield step
+            (self.count,) = rows.execute("SELECT COUNT(*) FROM new").fetchone()
+            names = rows.execute("SELECT name FROM new ORDER BY rowid")
+            self.first = [name.split("\t") for (name,) in islice(names, self._limit)]
+
+    def _record_later_change(self, rows: sqlite3.Connection, step: LaterRowChange) -> None:
+        texts = [row_key_of_image(self._key, image) for image in step]
+        if texts[0] == texts[1]:
+            return
+        old, new = (text and hashlib.sha256(text.encode()).digest() for text in texts)
+        # A row that an earlier `kingbus recover undo` inserted is a restored row, and does not count as newly inserted.
+        is_new = rows.execute(_DELETE_NEW_ROW_SQL, (old,)).rowcount if old else type(step) is LaterRowChange
+        if new and is_new:
+            values = (step.after[at] or "NULL" for at in self._named)
+            name = "\t".join(each if len(each) < _REPORTED_VALUE_CHARS_MAX else "'...'" for each in values)
+            rows.execute("INSERT INTO new VALUES (?, ?)", (new, name))

@@ -17,7 +17,7 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.ingest import BinlogStreamParser
 from kingbus.recover.search.limits import SearchWarningCode
 from kingbus.recover.search.question import SearchRequest, build_uncovered_range_warnings
-from kingbus.recover.search.table_log import AcceptedGapError, BinlogChunk, read_table_transactions
+from kingbus.recover.search.ranges import AcceptedGapError, BinlogChunk, read_table_transactions
 from kingbus.recover.search.whole_log import open_log_with_archive
 from kingbus.relay.log.check import verify_state_against_raft_log
 from kingbus.relay.state.choice import copy_with_next_revision, update_source_for_new_config

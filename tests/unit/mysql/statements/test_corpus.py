@@ -16,10 +16,9 @@ from kingbus.mysql.binlog.event_types import EventType
 from kingbus.mysql.binlog.header import EventHeader
 from kingbus.mysql.statements.reader import ANSI_QUOTES, MSSQL_SQL_MODE, NO_BACKSLASH_ESCAPES, UTF8MB4_COLLATION_ID
 from kingbus.mysql.statements.statement import QualifiedTableName
-from kingbus.recover.mistakes.log.later_ddl import DdlStatementReader
 from kingbus.recover.mistakes.log.later_log import LaterChangeCollector
 from kingbus.recover.mistakes.log.mistakes import UnwantedTableChanges, UnwantedTransactions
-from kingbus.recover.mistakes.log.timeline import DdlTimeline
+from kingbus.recover.mistakes.log.timeline import DdlStatementReader, DdlTimeline
 from kingbus.recover.plan.dependence import DependencyTracer
 from kingbus.recover.search.criteria import SearchCriteria
 from kingbus.recover.search.descriptions import TableMapCache, TransactionSummary

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.recover.commands.options import format_selection_summary
-from kingbus.recover.mistakes.summary import SelectionSummary
+from kingbus.recover.mistakes.finding import SelectionSummary
 
 
 @pytest.mark.parametrize(

@@ -2,8 +2,7 @@
 
 import pytest
 
-from kingbus.recover.mistakes.data_migrations import is_throughout, may_be_traffic, words_of
-from kingbus.recover.mistakes.log.later_updates import Writes
+from kingbus.recover.mistakes.data_migrations import Writes, is_throughout, may_be_traffic, words_of
 
 
 @pytest.mark.parametrize(

@@ -11,9 +11,9 @@ from kingbus.mysql.rows.errors import TableAlteredError
 from kingbus.mysql.rows.table_maps import DecodedTableMap, TableMapColumn
 from kingbus.mysql.statements.history import TableHistory
 from kingbus.mysql.statements.statement import QualifiedTableName, parse_statement_text
-from kingbus.recover.mistakes.columns.ambiguous_values import value_depends_on_unknown_type
 from kingbus.recover.mistakes.columns.former_types import definition_from_ddl
 from kingbus.recover.mistakes.columns.matching import map_logged_to_current_columns
+from kingbus.recover.undo.former_definitions import value_depends_on_unknown_type
 
 T = QualifiedTableName("shop", "t")
 CREATE = "CREATE TABLE t (a INT, b INT, v VARCHAR(9), d DECIMAL(8,2), e ENUM('x','y'))"

@@ -15,7 +15,7 @@ from kingbus.recover.mistakes.log.changes import (
     RowImagePair,
     net_changes_of_keyless_table,
 )
-from kingbus.recover.mistakes.log.new_rows import LaterInsertedRowCounter
+from kingbus.recover.mistakes.log.logged_tables import LaterInsertedRowCounter
 from kingbus.recover.undo.reports import TableUndoReport, UndoReport
 
 KEYS = st.sampled_from(["", "1", "2", "3", "4"])

@@ -9,8 +9,8 @@ from kingbus.base.errors import KingbusError
 from kingbus.cli.main import run_cli_command
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.recover.mistakes import selection
+from kingbus.recover.mistakes.finding import SelectionSummary
 from kingbus.recover.mistakes.selection import TransactionSelection, find_selected_transactions
-from kingbus.recover.mistakes.summary import SelectionSummary
 from tests.support.admin.api_client import SOURCE
 from tests.support.admin.running_api import RunningApi
 from tests.support.changes import START, begin, change, query

@@ -13,7 +13,7 @@ from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.replica_status import ReplicaStatus, ReplicationThreadError
 from kingbus.recover.commands.options import format_exactness_verdict, parse_gtid_arguments
 from kingbus.recover.run import checks, evidence, steps
-from kingbus.recover.run.nodes import RelayNodeSelector
+from kingbus.recover.run.runner import RelayNodeSelector
 from kingbus.recover.run.steps import NextRecoveryStep, RecoveryReplicationStage
 from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus
 from tests.support.cli.restored_servers import OWN, RESTORED, SOURCE

@@ -8,7 +8,7 @@ from kingbus.mysql.servers.foreign_keys import parse_foreign_keys
 from kingbus.mysql.servers.replica_status import ReplicaStatus, ReplicationThreadError
 from kingbus.mysql.statements.statement import QualifiedTableName, parse_statement_text
 from kingbus.recover.plan.roll_forward import parse_single_gtid
-from kingbus.recover.run import renames, selection
+from kingbus.recover.run import selection
 from kingbus.recover.run.target_status import RestoredServerError
 from kingbus.relay.filtering.packet_buffer import TableListMustChangeError, UnfilterableTransactionError
 from kingbus.relay.replicas.dump.transaction_bounds import build_unfilterable_error
@@ -36,7 +36,7 @@ def test_recovery_warns_about_tables_that_may_be_a_selected_table_after_a_rename
     survey: dict, names: list[str], caution: str
 ) -> None:
     tables = [QualifiedTableName("a", name) for name in names]
-    found = renames.list_table_name_warnings(TablePatterns.parse("a.t"), survey | {"ignores_case": False}, tables)
+    found = selection.list_table_name_warnings(TablePatterns.parse("a.t"), survey | {"ignores_case": False}, tables)
     assert [caution in each for each in found] == ([True] if caution else []), found
 
 
@@ -140,11 +140,11 @@ def test_recovery_suggests_removing_an_exclusion_instead_of_adding_the_excluded_
     }
     assert not selection.list_related_table_patterns(patterns, keys, tables)
     assert not selection.parent_tables_of_future_foreign_keys(patterns, survey, tables)
-    assert not renames.list_names_to_add_to_filter(patterns, survey, tables)
+    assert not selection.list_names_to_add_to_filter(patterns, survey, tables)
     with pytest.raises(RestoredServerError) as for_key:
         selection.reject_foreign_keys_across_filter(patterns, keys)
     with pytest.raises(RestoredServerError) as for_rename:
-        renames.check_renames_within_filter(patterns, survey, GtidSet(), again="")
+        selection.check_renames_within_filter(patterns, survey, GtidSet(), again="")
     for refused in for_key, for_rename:
         assert refused.value.hint.endswith("--only 'a.*,!a.x,a.p'")
     (warning,) = selection.warn_of_unused_exclusions(patterns, tables)

@@ -7,7 +7,7 @@ from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from kingbus.mysql.statements.statement import QualifiedTableName
-from kingbus.recover.search.table_log import BinlogChunk, read_table_transactions
+from kingbus.recover.search.ranges import BinlogChunk, read_table_transactions
 from tests.support.changes import change, run
 from tests.support.recovery.searches import found, new_file, numbers
 from tests.support.relay_logs import packets_of
