@@ -46,12 +46,10 @@ IN_A_NODE = (
 )
 """What the features run in a node. It imports no procedure or command, as a node never holds an operator's login."""
 APART = {
-    "failover.adoption": ("failover.placement", "failover.seeded_replica"),
+    "failover.adoption": ("failover.placement", "failover.seed"),
     "failover.promotion": ("failover.guard",),
-    "failover.rejoin": tuple(
-        f"failover.{name}" for name in ["placement", "guard", "adoption", "readiness", "seeded_replica"]
-    ),
-    "failover.seed": ("failover.guard", "failover.seeded_replica"),
+    "failover.rejoin": tuple(f"failover.{name}" for name in ["placement", "guard", "adoption", "seed"]),
+    "failover.seed": ("failover.guard",),
 }
 """The other procedures of their feature that may import each of these."""
 IMPURE_MODULES = frozenset(

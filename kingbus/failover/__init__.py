@@ -14,12 +14,11 @@ never run it. A procedure returns a report; its command in `commands/` parses th
 | `review/` | finds what the applications miss at a promoted server |
 | `guard/` | promotes and rejoins when the source dies, without an operator |
 | `placement/` | moves replicas between nodes, and retires a server |
-| `seed/` | copies the data to a server |
+| `seed/` | copies the data to a server, and attaches it |
 | `verify/` | compares a server's tables and rows with the source's |
 | `app_accounts/` | finds and copies the applications' accounts that a replica lacks |
 | `readiness/` | says whether a site is ready for semi-sync, a failover and an undo |
 | `machine_files` | reads from this machine's files how its database server starts and stops |
-| `seeded_replica` | seeds a server, and attaches it |
 | `semi_sync/` | switches semi-sync on, and off in an emergency |
 | `channel/` | changes a replica's channel, and locks others out meanwhile |
 | `shared/` | the steps that several procedures take |

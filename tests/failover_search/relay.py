@@ -8,8 +8,7 @@ from typing import Any, Final, NamedTuple
 from kingbus.admin.channels.models import describe_promotion
 from kingbus.base.pb.command_pb2 import Promotion, SourceChoice, SourceConfig
 from kingbus.failover.shared.observations import PromotionRecord, RelayState
-from kingbus.failover.shared.record import parse_promotion_record
-from kingbus.failover.shared.relay import relay_state
+from kingbus.failover.shared.relay import parse_promotion_record, relay_state
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.relay.source.choice.ranking import PromotionAssessment, PromotionVerdict
 from kingbus.relay.source.monitor import safety

@@ -15,7 +15,7 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError
 from kingbus.base.api_types import EditInstance
 from kingbus.base.errors import NOTHING_CHANGED, KingbusError
-from kingbus.base.texts import escape_and_truncate, quote_shell_word
+from kingbus.base.texts import quote_shell_word
 from kingbus.failover.adoption.checks import TemporaryObstacleError, require_safe_to_attach_to_relay
 from kingbus.failover.adoption.move import ReplicationChannelRepointer
 from kingbus.failover.adoption.plan import AttachPlan, AttachStep, InstanceAddOptions, plan_attachment
@@ -35,7 +35,6 @@ from kingbus.failover.rejoin.runner import (
 )
 from kingbus.failover.shared import contents, events, relay_users, rights, roles, statements
 from kingbus.failover.shared.channels import ChannelOrigin, identify_connected_server
-from kingbus.failover.shared.contents import wait_for_replica_to_apply_gtids
 from kingbus.failover.shared.login_survey import has_borrowed_login
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
@@ -264,16 +263,14 @@ class InstanceAddRun:
     def _recheck_missing_tables(self) -> None:
         """Let the replica catch up, and raise `_SourceTablesMissingError` if tables are still missing or empty."""
         with self._connect_to_source() as source:
-            wait_for_replica_to_apply_gtids(self._member, self._server, look(source).executed, self._report)
-            # Close the connection to the source so that the next query reconnects. Waiting for the replica to catch up
-            # may have taken longer than the source's `wait_timeout`.
-            source.close()
-            lacking = contents.find_tables_still_missing(self._server, source, self._suspects)
+            lacking = contents.name_tables_still_missing(
+                self._member, self._server, source, self._suspects, self._report
+            )
         self._suspects = {}
         if lacking:
             raise _SourceTablesMissingError(
                 f"{self._address} must never be promoted to source, because it lacks these tables of the source, or "
-                f"their rows: {escape_and_truncate(', '.join(map(str, lacking)), 300)}",
+                f"their rows: {lacking}",
                 hint="to attach the server with its present data, as a replica that is never "
                 f"promoted, run: {self._wish.command} --no-promote",
             )

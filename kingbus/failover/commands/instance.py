@@ -234,7 +234,7 @@ def seed(
 
     If the command is interrupted, run it again.
     """
-    from kingbus.failover.seeded_replica import SeededReplica
+    from kingbus.failover.seed.runner import ServerSeeder
 
     server = spell_as_recorded(server, admin, token_file, channel)
     adding = build_rejoin_options(server, user, replica_user, listener, target_password_file, channel)
@@ -243,7 +243,7 @@ def seed(
     donor = donor and str(parse_address_option("--from", donor))
     with working(channel) as stack:
         member = ClusterConnection(stack, admin, token_file)
-        replica = SeededReplica(
+        replica = ServerSeeder(
             member, adding, print_stdout, command=command, may_promote=not no_promote, donor=donor, may_erase=erase
         )
         try:

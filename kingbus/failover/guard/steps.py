@@ -35,8 +35,12 @@ from kingbus.failover.shared import events, package_upgrade, statements
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.observations import EventSchedulerState, PromotionError
 from kingbus.failover.shared.old_source import OldSourceController
-from kingbus.failover.shared.record import parse_event_schedule, serialize_event_schedule
-from kingbus.failover.shared.relay import count_other_replicas, is_relay_source
+from kingbus.failover.shared.relay import (
+    count_other_replicas,
+    is_relay_source,
+    parse_event_schedule,
+    serialize_event_schedule,
+)
 from kingbus.mysql.servers import attachment
 from kingbus.mysql.servers.errors import ServerConnectionLostError, ServerRefusedError
 from kingbus.mysql.servers.facts import DatabaseServerFacts

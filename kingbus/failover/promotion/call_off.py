@@ -10,7 +10,6 @@ only the command that began it.
 from collections.abc import Callable, Sequence
 from contextlib import closing, nullcontext, suppress
 from dataclasses import dataclass
-from functools import partial
 from http import HTTPStatus
 from typing import Final
 
@@ -35,10 +34,8 @@ from kingbus.failover.shared.observations import (
     is_temporary_kingbus_channel,
     would_write_without_semi_sync,
 )
-from kingbus.failover.shared.record import PromotionRecordStore, parse_promotion_record
-from kingbus.failover.shared.relay import PromotionRelayClient
+from kingbus.failover.shared.relay import PromotionRelayClient, parse_promotion_record
 from kingbus.mysql.servers.errors import ServerConnectionLostError, ServerError
-from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
@@ -87,22 +84,10 @@ def call_off(
         relay = PromotionRelayClient(member, FailoverRequest(candidate_address=record.candidate, channel=channel))
         if only_if_abandoned and record.state == PROMOTION_BEGUN and _may_promotion_still_be_running(candidate, relay):
             raise ConcurrentPromotionError(f"another command or guard may be promoting {record.candidate} right now")
-        records = PromotionRecordStore(member, channel)
-        record = records.record_promotion_state(record, PROMOTION_CALLING_OFF)
-        confirm = partial(records.check_is_latest_promotion, record)
-        state = relay.state()
-        reopened = partial(relay.record_source_writable_again, state)
-        notes = restore_servers(
-            record,
-            state,
-            account,
-            report,
-            is_urgent=is_urgent,
-            confirm=confirm,
-            reopened=reopened,
-            suspect=relay.report_start_and_check_row_loss,
-        )
-        records.record_promotion_state(record, PROMOTION_CALLED_OFF)
+        record = relay.record_promotion_state(record, PROMOTION_CALLING_OFF)
+        notes = _CallOff(
+            relay=relay, account=account, report=report, record=record, state=relay.state(), is_urgent=is_urgent
+        ).restore_servers()
     report(f"the promotion of {record.candidate} is called off, and the old source stays in place")
     return notes
 
@@ -117,56 +102,126 @@ def _may_promotion_still_be_running(candidate: AdminServerConnection, relay: Pro
         return relay.can_relay_reach_server(candidate.address)
 
 
-def restore_servers(
-    record: PromotionRecord,
-    relay: RelayState,
-    account: OperatorAccount,
-    report: Callable[[str], None],
-    *,
-    is_urgent: bool,
-    confirm: Callable[[], None],
-    reopened: Callable[[str], None],
-    suspect: Callable[[AdminServerConnection, DatabaseServerFacts], str],
-    links_before: Sequence[ReplicaStatus] = (),
-) -> list[str]:
-    """After a called-off promotion, restore the old source's and the replica's earlier settings.
-    Return notes about servers that could not be restored.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _CallOff:
+    """The call-off of the promotion `record`, by the relay's `state`."""
 
-    The callback `confirm` raises if another promotion has begun since. `reopened` receives the address of each server
-    that is writable again, and `suspect` returns why a server may have lost rows. Raises ServerError if a server
-    refuses, so that the promotion stays unfinished for another attempt. `links_before` are the replica's channels from
-    before the promotion, if known. `is_urgent` says that no server takes writes until another promotion begins.
-    """
-    notes = []
-    for before in record.fenced:
-        if relay.is_changed and before.address == relay.old_source_address:
-            # Leave this server read-only. The relay had already switched away from it before the called-off promotion
-            # began, so it is not the source.
-            continue
-        is_former = before.address == relay.old_source_address
-        if is_former and relay.has_source_lost_transactions:
-            notes.append(
-                f"the old source {before.address} stays read-only: it has lost transactions that "
-                "the relay has already received"
-            )
-            continue
-        with closing(account.create_server_connection(before.address, login_seconds=LOGIN_TIMEOUT_SECONDS)) as server:
-            obstacles = _restore_writability(server, before, relay, report, confirm, suspect)
-        if not obstacles and "read_only" not in before.were_on:
-            reopened(before.address)
-        notes += obstacles
-    try:
-        with closing(_connect_to_candidate(account, record, is_urgent=is_urgent)) as candidate:
-            if is_urgent:
-                _take_call_off_lock_at_once(candidate)
-            _acquire_call_off_lock(candidate, confirm)
-            _resume_candidate_replication(candidate, record, relay, report, links_before)
-    except ServerError as error:
-        rejoin = account.command("rejoin", record.candidate)
-        notes.append(
-            f"{error}; semi-sync may be on at that replica, which would stop its applier. To repair that, run: {rejoin}"
-        )
-    return notes
+    relay: PromotionRelayClient
+    account: OperatorAccount
+    report: Callable[[str], None]
+    record: PromotionRecord
+    state: RelayState
+    is_urgent: bool
+    """Whether no server takes writes until another promotion begins."""
+    is_recorded: bool = True
+    """Whether the cluster knows of the call-off. Only then is it told of reopened servers, and of the end."""
+
+    def restore_servers(self, links_before: Sequence[ReplicaStatus] = ()) -> list[str]:
+        """After a called-off promotion, restore the old source's and the replica's earlier settings.
+        Return notes about servers that could not be restored.
+
+        Raises ServerError if a server refuses, so that the promotion stays unfinished for another attempt.
+        `links_before` are the replica's channels from before the promotion, if known.
+        """
+        notes, record, relay, account = [], self.record, self.state, self.account
+        for before in record.fenced:
+            if relay.is_changed and before.address == relay.old_source_address:
+                # Leave this server read-only. The relay had already switched away from it before the called-off
+                # promotion began, so it is not the source.
+                continue
+            is_former = before.address == relay.old_source_address
+            if is_former and relay.has_source_lost_transactions:
+                notes.append(
+                    f"the old source {before.address} stays read-only: it has lost transactions that "
+                    "the relay has already received"
+                )
+                continue
+            with closing(
+                account.create_server_connection(before.address, login_seconds=LOGIN_TIMEOUT_SECONDS)
+            ) as server:
+                obstacles = self._restore_writability(server, before)
+            if self.is_recorded and not obstacles and "read_only" not in before.were_on:
+                self.relay.record_source_writable_again(relay, before.address)
+            notes += obstacles
+        try:
+            with closing(_connect_to_candidate(account, record, is_urgent=self.is_urgent)) as candidate:
+                if self.is_urgent:
+                    _take_call_off_lock_at_once(candidate)
+                self._acquire_lock(candidate)
+                self._resume_candidate_replication(candidate, links_before)
+        except ServerError as error:
+            rejoin = account.command("rejoin", record.candidate)
+            risk = "semi-sync may be on at that replica, which would stop its applier"
+            notes.append(f"{error}; {risk}. To repair that, run: {rejoin}")
+        if self.is_recorded:
+            self.relay.record_promotion_state(record, PROMOTION_CALLED_OFF)
+        return notes
+
+    def _acquire_lock(self, server: AdminServerConnection) -> None:
+        """Take the named lock for calling off a promotion on the database server, and check that no newer promotion
+        has begun.
+
+        This keeps a process that was suspended for a while from undoing a newer promotion. While the process holds the
+        lock, nobody else completes the call-off, and a long suspension makes its session time out.
+        """
+        if not server.acquire_named_lock(_CALL_OFF_LOCK_NAME, seconds=_CALL_OFF_LOCK_WAIT_SECONDS):
+            raise ConcurrentPromotionError(f"another command or guard is calling the promotion off at {server.address}")
+        # If the call-off could not be recorded in the cluster, the cluster is probably unreachable. Ignore API errors
+        # in that case, and rely on this process's own copy of the promotion's state.
+        with nullcontext() if self.is_recorded else suppress(AdminApiError):
+            self.relay.check_is_latest_promotion(self.record)
+
+    def _restore_writability(self, server: AdminServerConnection, before: SettingsBeforeFence) -> list[str]:
+        identity = self.state.former_source_uuid if before.address == self.state.old_source_address else ""
+        try:
+            self._acquire_lock(server)
+            facts = look(server)
+            if identity not in {"", facts.uuid}:
+                return [
+                    (
+                        f"{before.address} leads to another server now, with a different UUID, so that "
+                        "server's settings were not changed"
+                    )
+                ]
+            restoring = statements.restore_read_only_settings_sql(facts, before)
+            if has_started_read_only(facts) and (reason := self.relay.report_start_and_check_row_loss(server, facts)):
+                return [f"{before.address} stays read-only, because it is suspect and may have lost rows: {reason}"]
+            if would_write_without_semi_sync(self.state, before, facts):
+                why = f"{before.address} has restarted without semi-sync, so it stays read-only"
+                by_hand = f"run there: {'; '.join(restoring)}; and then: {ENABLE_SEMI_SYNC_COMMAND}"
+                guard = "A guard makes it writable automatically. If `kingbus source guard` is not running"
+                return [f"{why}. {guard}, {by_hand}"]
+            if restoring:
+                server.execute_statements(restoring)
+                is_open = "read_only" not in before.were_on
+                self.report(f"{before.address} is {'writable again' if is_open else 'as it was before'}")
+        except ServerConnectionLostError as error:
+            return [f"{error}; the old source may still be read-only, which `kingbus status` will show"]
+        return []
+
+    def _resume_candidate_replication(
+        self, candidate: AdminServerConnection, links_before: Sequence[ReplicaStatus]
+    ) -> None:
+        """After a called-off promotion, make the replica replicate as before: switch off the semi-sync that the
+        promotion enabled, stop the threads that it started, and restart those that it stopped.
+
+        If the promotion added a temporary replication channel to the relay, that channel is kept instead.
+        """
+        state = look(candidate)
+        if state.semi_sync is not None and state.semi_sync.is_enabled and not self.record.had_semi_sync:
+            candidate.execute_statements(statements.disable_semi_sync_statements(state))
+            self.report(f"switched semi-sync off again at {state.address}")
+        if stop_started_threads(candidate, links_before):
+            self.report(f"stopped replication again at {state.address}")
+        if any(map(is_temporary_kingbus_channel, state.links)):
+            return
+        upstream = self.state.upstream | {before.address for before in self.record.fenced}
+        were_stopped = {link.name for link in links_before if link.receives == "No"}
+        for link in state.links:
+            is_cut = link.applies and link.receives == "No" and not link.receive_error
+            if is_cut and link.name not in were_stopped and channel_connects_to(link, upstream):
+                candidate.ask(statements.start_channel_statement(state.dialect, link.name))
+                self.report(f"{state.address} receives from {link.address} again")
 
 
 def _connect_to_candidate(
@@ -189,90 +244,11 @@ def _take_call_off_lock_at_once(candidate: AdminServerConnection) -> None:
         raise ServerError(f"an earlier call-off hangs at {candidate.address}")
 
 
-def _acquire_call_off_lock(server: AdminServerConnection, confirm: Callable[[], None]) -> None:
-    """Take the named lock for calling off a promotion on the database server, and call `confirm` to check that no newer
-    promotion has begun.
-
-    This keeps a process that was suspended for a while from undoing a newer promotion. While the process holds the
-    lock, nobody else completes the call-off, and a long suspension makes its session time out.
-    """
-    if not server.acquire_named_lock(_CALL_OFF_LOCK_NAME, seconds=_CALL_OFF_LOCK_WAIT_SECONDS):
-        raise ConcurrentPromotionError(f"another command or guard is calling the promotion off at {server.address}")
-    confirm()
-
-
-def _restore_writability(
-    server: AdminServerConnection,
-    before: SettingsBeforeFence,
-    relay: RelayState,
-    report: Callable[[str], None],
-    confirm: Callable[[], None],
-    suspect: Callable[[AdminServerConnection, DatabaseServerFacts], str],
-) -> list[str]:
-    identity = relay.former_source_uuid if before.address == relay.old_source_address else ""
-    try:
-        _acquire_call_off_lock(server, confirm)
-        facts = look(server)
-        if identity not in {"", facts.uuid}:
-            return [
-                (
-                    f"{before.address} leads to another server now, with a different UUID, so that "
-                    "server's settings were not changed"
-                )
-            ]
-        restoring = statements.restore_read_only_settings_sql(facts, before)
-        if has_started_read_only(facts) and (reason := suspect(server, facts)):
-            return [f"{before.address} stays read-only, because it is suspect and may have lost rows: {reason}"]
-        if would_write_without_semi_sync(relay, before, facts):
-            why = f"{before.address} has restarted without semi-sync, so it stays read-only"
-            by_hand = f"run there: {'; '.join(restoring)}; and then: {ENABLE_SEMI_SYNC_COMMAND}"
-            return [
-                f"{why}. A guard makes it writable automatically. If `kingbus source guard` is not running, {by_hand}"
-            ]
-        if restoring:
-            server.execute_statements(restoring)
-            is_open = "read_only" not in before.were_on
-            report(f"{before.address} is {'writable again' if is_open else 'as it was before'}")
-    except ServerConnectionLostError as error:
-        return [f"{error}; the old source may still be read-only, which `kingbus status` will show"]
-    return []
-
-
-def _resume_candidate_replication(
-    candidate: AdminServerConnection,
-    record: PromotionRecord,
-    relay: RelayState,
-    report: Callable[[str], None],
-    links_before: Sequence[ReplicaStatus],
-) -> None:
-    """After a called-off promotion, make the replica replicate as before: switch off the semi-sync that the promotion
-    enabled, stop the threads that it started, and restart those that it stopped.
-
-    If the promotion added a temporary replication channel to the relay, that channel is kept instead.
-    """
-    state = look(candidate)
-    if state.semi_sync is not None and state.semi_sync.is_enabled and not record.had_semi_sync:
-        candidate.execute_statements(statements.disable_semi_sync_statements(state))
-        report(f"switched semi-sync off again at {state.address}")
-    if stop_started_threads(candidate, links_before):
-        report(f"stopped replication again at {state.address}")
-    if any(map(is_temporary_kingbus_channel, state.links)):
-        return
-    upstream = relay.upstream | {before.address for before in record.fenced}
-    were_stopped = {link.name for link in links_before if link.receives == "No"}
-    for link in state.links:
-        is_cut = link.applies and link.receives == "No" and not link.receive_error
-        if is_cut and link.name not in were_stopped and channel_connects_to(link, upstream):
-            candidate.ask(statements.start_channel_statement(state.dialect, link.name))
-            report(f"{state.address} receives from {link.address} again")
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FailedPromotion:
     """What a run knows beyond the cluster's record, so that it can go back even while the cluster is down."""
 
     relay: PromotionRelayClient
-    records: PromotionRecordStore
     account: OperatorAccount
     report: Callable[[str], None]
     may_be_changed: bool
@@ -292,7 +268,7 @@ class FailedPromotion:
         is_recorded = False
         try:
             if record.id:
-                record, is_recorded = (self.records.begin_call_off(record), True)
+                record, is_recorded = (self.relay.begin_call_off(record), True)
         except AdminApiError as error:
             is_open = (
                 self._was_promotion_called_off_elsewhere(record) if error.status == HTTPStatus.CONFLICT else is_open
@@ -304,30 +280,16 @@ class FailedPromotion:
             ways = "keep the old source read-only, and repeat this or promote another server"
             return [f"{changed} to {record.candidate}: {ways}"]
 
-        def confirm() -> None:
-            # If the call-off could not be recorded in the cluster, the cluster is probably unreachable. Ignore API
-            # errors in that case, and rely on this process's own copy of the promotion's state.
-            with nullcontext() if is_recorded else suppress(AdminApiError):
-                self.records.check_is_latest_promotion(record)
-
-        def reopened(address: str) -> None:
-            if is_recorded:
-                self.relay.record_source_writable_again(observed.relay, address)
-
         try:
-            found = restore_servers(
-                record,
-                observed.relay,
-                self.account,
-                self.report,
+            found = _CallOff(
+                relay=self.relay,
+                account=self.account,
+                report=self.report,
+                record=record,
+                state=observed.relay,
                 is_urgent=observed.by_guard,
-                confirm=confirm,
-                reopened=reopened,
-                suspect=self.relay.report_start_and_check_row_loss,
-                links_before=self.links_before,
-            )
-            if is_recorded:
-                self.records.record_promotion_state(record, PROMOTION_CALLED_OFF)
+                is_recorded=is_recorded,
+            ).restore_servers(self.links_before)
         except ConcurrentPromotionError as error:
             return [f"{error}: kingbus source status"]
         except KingbusError as error:

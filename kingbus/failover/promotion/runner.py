@@ -67,7 +67,6 @@ from kingbus.failover.shared.observations import (
     has_started_read_only,
 )
 from kingbus.failover.shared.old_source import OldSourceController
-from kingbus.failover.shared.record import PromotionRecordStore
 from kingbus.failover.shared.relay import PromotionRelayClient
 from kingbus.failover.shared.relay_accounts import grant_reserved_connection
 from kingbus.failover.shared.sightings import ServerObservationReporter, build_server_observation
@@ -177,7 +176,6 @@ class Promotion:
         self._report = report
         self._to = options.failover_request.candidate_address
         self._relay = PromotionRelayClient(member, options.failover_request)
-        self._records = PromotionRecordStore(member, options.failover_request.channel)
         self._record: PromotionRecord | None = None
         self._findings = findings
         self._instances = {row["address"]: row for row in findings.instances} if findings else {}
@@ -289,7 +287,7 @@ class Promotion:
         if self._may_be_changed:
             # The record decides between the call-off and a switch that is under way.
             self._pause.suspend()
-            if not (self._record.id and self._records.try_to_call_off(self._record)):
+            if not (self._record.id and self._relay.try_to_call_off(self._record)):
                 return why
             self._may_be_changed = False
         raise SourceSwitchTimeoutError(
@@ -385,7 +383,7 @@ class Promotion:
             self.notes.append(warning)
         semi_sync = observed.new.semi_sync
         is_lost = observed.old.state is None if observed.abandons else observed.old.reach is OldSourceReachability.LOST
-        self._record = self._records.begin_or_resume_promotion(
+        self._record = self._relay.begin_or_resume_promotion(
             relay,
             self._to,
             by_guard=self._options.by_guard,
@@ -408,7 +406,7 @@ class Promotion:
 
     def _set_promotion_state(self, state: str) -> None:
         assert self._record is not None, "it begins before the first step"
-        self._record = self._records.record_promotion_state(self._record, state)
+        self._record = self._relay.record_promotion_state(self._record, state)
 
     def _mark_promotion_irreversible(self) -> None:
         """Record in the cluster that the promotion can no longer be called off.
@@ -790,7 +788,7 @@ class Promotion:
         if state.address == observed.relay.source:
             self._relay.allow_guard_to_undo_fence(observed.relay, state)
         if is_first:
-            self._record = self._records.store_settings_before_fence(
+            self._record = self._relay.store_settings_before_fence(
                 self._record, SettingsBeforeFence.from_server_facts(state), schedule
             )
 
@@ -956,7 +954,6 @@ class Promotion:
         self._close_server_connections()
         return FailedPromotion(
             relay=self._relay,
-            records=self._records,
             account=self._options.account,
             report=self._report,
             may_be_changed=self._may_be_changed,

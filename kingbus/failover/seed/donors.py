@@ -61,47 +61,43 @@ class Donor:
     suspect_reason: str
 
 
+@dataclass(eq=False, repr=False)
 class DonorChooser:
     """Chooses the server (the donor) from which `kingbus instance seed` copies the data to the server `target`. The
     callback `check` makes further checks, and raises KingbusError if a donor is unusable.
     """
 
-    def __init__(
-        self,
-        member: ClusterConnection,
-        channel: str,
-        account: OperatorAccount,
-        target: DatabaseInstance,
-        check: Callable[[AdminServerConnection, DatabaseServerFacts], None],
-    ) -> None:
-        self._member = member
-        self._channel = channel
-        self._account = account
-        self._target = target
-        self._check = check
-        self._status = member.api.get_binlog_syncer_status(channel=channel)
+    member: ClusterConnection
+    channel: str
+    account: OperatorAccount
+    target: DatabaseInstance
+    check: Callable[[AdminServerConnection, DatabaseServerFacts], None]
+    report: Callable[[str], None]
 
-    def choose_donor(self, named: str, report: Callable[[str], None]) -> Donor:
+    def __post_init__(self) -> None:
+        self._status = self.member.api.get_binlog_syncer_status(channel=self.channel)
+
+    def choose_donor(self, named: str) -> Donor:
         """Choose the server to copy from: the address `named` if the operator gave one, else a replica that is fit for
         promotion, else the source. Raises KingbusError if the named server or the source is unusable.
         """
         # Try the replicas in reverse order of recording. A failover prefers the first recorded replica, so that replica
         # should be spared the load of the copy.
-        for entry in () if named else reversed(roles.fetch_recorded_servers(self._member, self._channel)):
-            if entry.role == ROLE_REPLICA and entry.address != self._target.address:
+        for entry in () if named else reversed(roles.fetch_recorded_servers(self.member, self.channel)):
+            if entry.role == ROLE_REPLICA and entry.address != self.target.address:
                 try:
-                    return self._check_donor(entry, report, is_named=False)
+                    return self._check_donor(entry, is_named=False)
                 except KingbusError as error:
-                    report(f"not copying from {entry.address}: {error}")
+                    self.report(f"not copying from {entry.address}: {error}")
         address = named or get_source_address(self._status)
-        entry = roles.fetch_instance_by_address(self._member, self._channel, address)
-        return self._check_donor(entry, report, is_named=bool(named))
+        entry = roles.fetch_instance_by_address(self.member, self.channel, address)
+        return self._check_donor(entry, is_named=bool(named))
 
-    def _check_donor(self, entry: DatabaseInstance, report: Callable[[str], None], *, is_named: bool) -> Donor:
-        with closing(self._account.create_server_connection(entry.address, login_seconds=5.0)) as server:
+    def _check_donor(self, entry: DatabaseInstance, *, is_named: bool) -> Donor:
+        with closing(self.account.create_server_connection(entry.address, login_seconds=5.0)) as server:
             facts = look(server)
-            if facts.uuid == self._target.identity:
-                raise KingbusError(f"{self._target.address} cannot be copied from itself")
+            if facts.uuid == self.target.identity:
+                raise KingbusError(f"{self.target.address} cannot be copied from itself")
             if entry.identity not in {"", facts.uuid}:
                 raise KingbusError(
                     f"{entry.address} is another server now than the cluster recorded; its UUID is {facts.uuid}"
@@ -109,34 +105,32 @@ class DonorChooser:
             # Recognize the source by its server identity too, because `--from` may name it by a different address than
             # the cluster has recorded.
             is_the_source = entry.role == ROLE_SOURCE or is_relay_source(self._status, facts)
-            suspect = sightings.report_server_start(self._member, self._channel, server, facts)
+            suspect = sightings.report_server_start(self.member, self.channel, server, facts)
             suspect = suspect or entry.suspect
             if not is_the_source:
-                report_omissions(self._member, self._channel, server, facts)
+                report_omissions(self.member, self.channel, server, facts)
                 self._check_donor_is_promotable(replace(entry, suspect=suspect), facts, is_named=is_named)
-            self._check_relay_can_fill_gtid_gap(facts, report, is_the_source=is_the_source)
-            if not is_the_source and (self._target.may_promote or not is_named):
-                self._check_donor_has_source_tables(server, report)
+            self._check_relay_can_fill_gtid_gap(facts, is_the_source=is_the_source)
+            if not is_the_source and (self.target.may_promote or not is_named):
+                self._check_donor_has_source_tables(server)
             # Run the caller's check last, because it may install the clone plugin, which a server that fails another
             # check should not get.
-            self._check(server, facts)
+            self.check(server, facts)
         return Donor(facts, suspect)
 
-    def _check_donor_has_source_tables(self, donor: AdminServerConnection, report: Callable[[str], None]) -> None:
+    def _check_donor_has_source_tables(self, donor: AdminServerConnection) -> None:
         """Refuse a donor at which tables of the source are missing or empty. This runs before any data is erased."""
         # Skip the comparison if a server cannot be queried, because a copy must be possible while the source is down.
         # The finished copy is compared with the source again later.
         with suppress(ServerError):
-            if lacking := describe_missing_tables(self._member, self._channel, self._account, donor, report):
+            if lacking := describe_missing_tables(self.member, self.channel, self.account, donor, self.report):
                 raise KingbusError(
                     f"{donor.address} lacks tables of the source, or their rows: {lacking}",
                     hint="name another server to copy from with --from, or omit --from. If "
                     "the new replica is never to become the source, add --no-promote",
                 )
 
-    def _check_relay_can_fill_gtid_gap(
-        self, facts: DatabaseServerFacts, report: Callable[[str], None], *, is_the_source: bool
-    ) -> None:
+    def _check_relay_can_fill_gtid_gap(self, facts: DatabaseServerFacts, *, is_the_source: bool) -> None:
         """Refuse a donor that lacks transactions which the relay could not send to its copy, such as purged ones."""
         relayed = GtidSet.parse(self._status["executed_gtid_set"])
         if is_the_source:
@@ -144,7 +138,7 @@ class DonorChooser:
         else:
             # The server to copy from must have every transaction that the server being overwritten once wrote as a
             # source. The copy could not replicate them, because a replica skips events with its own server_id.
-            needed = select_gtids_written_by(self._target.identity, relayed)
+            needed = select_gtids_written_by(self.target.identity, relayed)
             if facts.missing_gtids(GtidSet.parse(self._status["purged_gtid_set"])):
                 raise KingbusError(f"{facts.address} lacks transactions that the relay has purged")
         if facts.missing_gtids(needed):
@@ -159,18 +153,18 @@ class DonorChooser:
                 hint="kingbus status",
             )
         if is_the_source:
-            self._wait_for_relay_to_catch_up(facts, report)
+            self._wait_for_relay_to_catch_up(facts)
 
-    def _wait_for_relay_to_catch_up(self, source: DatabaseServerFacts, report: Callable[[str], None]) -> None:
+    def _wait_for_relay_to_catch_up(self, source: DatabaseServerFacts) -> None:
         """Before copying from the source, wait until the relay has received all transactions in the source's binary
         log. Raises KingbusError if the relay receives nothing for `_RELAY_STALL_SECONDS_MAX`.
         """
-        loop, last = PollingLoop(self._member, _RELAY_STALL_SECONDS_MAX, report, quiet=2.0), ""
+        loop, last = PollingLoop(self.member, _RELAY_STALL_SECONDS_MAX, self.report, quiet=2.0), ""
         logged = source.executed.subtract(source.purged)
 
         def turn() -> str | None:
             nonlocal last
-            status = self._member.api.get_binlog_syncer_status(channel=self._channel)
+            status = self.member.api.get_binlog_syncer_status(channel=self.channel)
             if status["executed_gtid_set"] != last:
                 last = status["executed_gtid_set"]
                 loop.grant(_RELAY_STALL_SECONDS_MAX)
@@ -192,11 +186,11 @@ class DonorChooser:
         because the copy would have the same problem. Some problems are accepted if the operator named the replica
         (`is_named`).
         """
-        (row,) = self._member.api.get_binlog_syncer_candidates(
+        (row,) = self.member.api.get_binlog_syncer_candidates(
             to=entry.address,
             accept_loss=True,
             send_password=True,
-            channel=self._channel,
+            channel=self.channel,
             seconds=_COMPARISON_SECONDS_MAX,
         )
         ours = frozenset(link.address for link in facts.links)

@@ -1,5 +1,5 @@
-"""Implements `kingbus instance seed`, which replaces a server's data with a copy from another server (the donor). An
-interrupted command can be repeated.
+"""Implements `kingbus instance seed`, which replaces a server's data with a copy from another server (the donor), and
+attaches it to the relay. An interrupted command can be repeated.
 
 All checks come before `_prepare_target_for_copy`, so a refusal changes nothing. From then until the server replicates,
 the cluster records its role as `seeding`, which excludes it from failovers and lets a repeated command erase a partial
@@ -9,14 +9,18 @@ copy. The server's GTIDs are deleted before the copy, so having GTIDs after a re
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from kingbus.base.errors import NOTHING_CHANGED, KingbusError
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import escape_and_truncate, format_instance_seed_command, format_instance_verify_command
+from kingbus.failover.adoption.runner import InstanceAddRun
 from kingbus.failover.fitness import channel_connects_to
+from kingbus.failover.readiness.candidate_settings import Disputed, copy_settings
+from kingbus.failover.rejoin.runner import FormerSourceRejoiner, RejoinOptions, fence_and_detach_server
+from kingbus.failover.review.runner import compare_with_former_source
 from kingbus.failover.seed import clone, copy_command, prerequisites
 from kingbus.failover.seed.donors import DonorChooser
 from kingbus.failover.seed.prerequisites import CloneDryRun
@@ -25,13 +29,12 @@ from kingbus.failover.shared.contents import describe_missing_tables, read_user_
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.next_source import FailoverRequest
-from kingbus.failover.shared.relay import PromotionRelayClient
+from kingbus.failover.shared.relay import PromotionRelayClient, get_source_address
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.errors import ServerConnectionLostError, ServerError, ServerRefusedError
 from kingbus.mysql.servers.facts import DatabaseServerFacts
-from kingbus.mysql.servers.privileges import PrivilegeRequirements
 from kingbus.mysql.servers.read_facts import look
-from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
+from kingbus.mysql.servers.server import AdminServerConnection
 from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.relay.state.instances import ROLE_SEEDING, DatabaseInstance
 
@@ -41,44 +44,29 @@ POST_CLONE_SHUTDOWN_SECONDS: Final = 3.0
 """How many seconds a MySQL server may keep answering after CLONE has finished, before it shuts down to restart with the
 copied data.
 """
+_REQUIRED_PRIVILEGES: Final = rights.REQUIRED_REJOIN_PRIVILEGES + rights.REQUIRED_SEED_PRIVILEGES
 _RETRY_HINT: Final = "fix the cause, and run the command again"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class SeedOptions:
-    """The options of `kingbus instance seed`, which replaces a server's data with a copy of another server's. `command`
-    is a shell command that copies instead of CLONE. `replication_privileges` are the privileges that are needed
-    afterwards to make the server a replica.
-    """
-
-    address: str
-    account: OperatorAccount
-    channel: str = ""
-    donor_address: str = ""
-    command: str = ""
-    may_erase_tables: bool = False
-    may_promote: bool = True
-    replication_privileges: PrivilegeRequirements = ()
-
-
 class ServerSeeder:
-    """Copies another server's data to the server named in `kingbus instance seed`, leaving it ready to become a
-    replica. All methods block.
+    """Copies another server's data to the server that `options` names, and makes it a replica of the relay.
 
-    The callback `isolate`, given the server's UUID, makes the server read-only, switches its semi-sync off and removes
-    its replication channels. The callback `prove_relay` raises KingbusError unless the server can log in to the relay.
+    `command` is a shell command that copies instead of CLONE. The constructor and all methods block, and raise
+    KingbusError.
     """
 
     def __init__(
         self,
         member: ClusterConnection,
-        options: SeedOptions,
+        options: RejoinOptions,
         report: Callable[[str], None],
         *,
-        isolate: Callable[[str], None],
-        prove_relay: Callable[[], None] = lambda: None,
+        command: str,
+        may_promote: bool,
+        donor: str = "",
+        may_erase: bool = False,
     ) -> None:
-        self.notes: list[str] = []
+        self._notes: list[str] = []
         self._inherited = ""
         """The reason why the new copy's rows may differ from the source's, if the server that was copied is itself
         marked as suspect. Otherwise an empty string.
@@ -90,8 +78,10 @@ class ServerSeeder:
         self._member = member
         self._options = options
         self._report = report
-        self._isolate = isolate
-        self._prove_relay = prove_relay
+        self._command, self._may_promote, self._donor, self._may_erase = command, may_promote, donor, may_erase
+        # Before the slow copy, because this fails if no replica could attach to the relay.
+        self._attachment = FormerSourceRejoiner(member, replace(options, has_fresh_copy=True), report)
+        self._adding = InstanceAddRun(member, options, report)
         self._address = options.address
         self._server = options.account.create_server_connection(options.address, login_seconds=5.0, seconds=60.0)
 
@@ -101,42 +91,57 @@ class ServerSeeder:
         if entry.role == ROLE_SEEDING:
             return
         with closing(self._server):
-            if self._options.command:
+            if self._command:
                 self._check_command(entry)
                 return
             facts = look(self._server)
             self._check_target_can_clone(entry, facts)
             self._choose_donor(entry, facts.uuid, partial(self._check_clone_donor, facts))
-            self._prove_relay()
+            self._adding.check_relay_login()
 
-    def run(self) -> None:
+    def run(self) -> list[str]:
+        """Copy and attach, and return the notes for the operator."""
+        options, leftovers = self._options, []
+        if self._may_erase:
+            # A former source may have the last right values, which the primary's would replace below.
+            leftovers = compare_with_former_source(self._member, options.channel, options.account, options.address)
+        self._copy()
+        # Before it replicates, because a guard may promote it from then on.
+        status = self._member.api.get_binlog_syncer_status(channel=options.channel)
+        source = get_source_address(status)
+        notes = copy_settings(options.account, source, options.address, self._report, Disputed.from_status(status))
+        self._attachment.run(judge_copy=self._find_reason_copy_is_suspect)
+        self._check_new_replica_data()
+        return self._attachment.notes + self._notes + leftovers + notes
+
+    def _copy(self) -> None:
         """Copy the data, and leave the server read-only and without replication channels. Raises KingbusError."""
         entry = roles.fetch_instance_by_address(self._member, self._options.channel, self._address)
         with closing(self._server):
-            if self._options.command:
+            if self._command:
                 self._copy_by_command(entry)
             else:
                 self._copy_with_clone_plugin(entry)
             PollingLoop(self._member, clone.COPY_SECONDS_MAX, self._report, pause=1.0).run(self._describe_upgrade)
             identity = look(self._server).uuid
         # Remove the replication channels that the copy may have inherited from the donor.
-        self._isolate(identity)
+        fence_and_detach_server(self._member, self._options, self._report, identity)
 
     def _describe_upgrade(self) -> str | None:
         return f"mariadb-upgrade runs at {self._address}" if package_upgrade.is_running(self._server) else None
 
-    def find_reason_copy_is_suspect(self, copy: AdminServerConnection) -> str:
+    def _find_reason_copy_is_suspect(self, copy: AdminServerConnection) -> str:
         """Compare the copy's tables with the source's. Say why its data may be wrong, or return ""."""
         member, options = self._member, self._options
         try:
             self._lacking = describe_missing_tables(member, options.channel, options.account, copy, self._report)
         except ServerError as error:
-            self.notes.append(f"the new copy's tables were not compared with the source's tables: {error}")
+            self._notes.append(f"the new copy's tables were not compared with the source's tables: {error}")
         if self._lacking:
             return f"the data copied to this server lacks tables of the source, or their rows: {self._lacking}"
         return self._inherited
 
-    def check_new_replica_data(self) -> None:
+    def _check_new_replica_data(self) -> None:
         """At the end of `kingbus instance seed`, tell the operator if the new replica's data may differ from the
         source's. Raise KingbusError if the replica lacks tables although it is meant to be promotable. Otherwise only
         add a note.
@@ -149,7 +154,7 @@ class ServerSeeder:
         if self._lacking and entry.may_promote:
             hint = f"copy all tables: {format_instance_seed_command(address, user)}"
             raise KingbusError(text, hint=hint)
-        self.notes.append(f"{text}. To compare its rows: {format_instance_verify_command(address)}")
+        self._notes.append(f"{text}. To compare its rows: {format_instance_verify_command(address)}")
 
     # The following methods copy the data, either with MySQL's clone plugin or with the shell command of `--with`.
 
@@ -158,7 +163,7 @@ class ServerSeeder:
         facts = self._wait_until_server_is_up() if entry.role == ROLE_SEEDING else look(server)
         self._check_target_can_clone(entry, facts)
         if self._has_finished_earlier_clone(entry, facts):
-            self._prove_relay()
+            self._adding.check_relay_login()
             self._report(f"{self._address} has its copy already from an interrupted run, so the clone is skipped")
             return
         with CloneDryRun(server, account, self._report) as rehearsal:
@@ -170,7 +175,7 @@ class ServerSeeder:
             donor = self._choose_donor(entry, facts.uuid, check_donor)
             with closing(account.create_server_connection(donor.address)) as other:
                 tables = read_user_table_engines(other)
-            self._prove_relay()
+            self._adding.check_relay_login()
         self._prepare_target_for_copy(entry, facts)
         # Record the server's start time just before the clone. If this command is interrupted, a changed start time
         # tells the next run that the clone finished and restarted the server. Record nothing if the donor's data is
@@ -213,7 +218,7 @@ class ServerSeeder:
 
     def _check_command(self, entry: DatabaseInstance) -> tuple[DatabaseServerFacts | None, DatabaseServerFacts]:
         """Check a copy by command. Return the state of the server, unless it is down, and that of the donor."""
-        command, account = self._options.command, self._options.account
+        command, account = self._command, self._options.account
         copy_command.check_command_can_start(command)
         facts = None
         try:
@@ -235,11 +240,11 @@ class ServerSeeder:
                     f"({donor.version}), because MySQL and MariaDB GTIDs are incompatible"
                 )
             copy_command.run_script_preflight_checks(command, environment)
-            self._prove_relay()
+            self._adding.check_relay_login()
         return facts, donor
 
     def _copy_by_command(self, entry: DatabaseInstance) -> None:
-        command, account = self._options.command, self._options.account
+        command, account = self._command, self._options.account
         facts, donor = self._check_command(entry)
         with closing(account.create_server_connection(donor.address)) as other:
             tables = read_user_table_engines(other)
@@ -274,13 +279,9 @@ class ServerSeeder:
         status = self._member.api.get_binlog_syncer_status(channel=options.channel)
         roles.check_server_is_not_source(status, facts)
         roles.check_not_in_replication_group(facts)
-        clones = facts.dialect.has_clone_plugin and not options.command
-        server.require_privileges(
-            options.replication_privileges
-            + rights.REQUIRED_SEED_PRIVILEGES
-            + (rights.CLONE_PRIVILEGES if clones else ())
-        )
-        if not (options.may_erase_tables or _is_resuming_earlier_seed(entry, facts)) and (
+        clones = facts.dialect.has_clone_plugin and not self._command
+        server.require_privileges(_REQUIRED_PRIVILEGES + (rights.CLONE_PRIVILEGES if clones else ()))
+        if not (self._may_erase or _is_resuming_earlier_seed(entry, facts)) and (
             tables := read_user_table_engines(server)
         ):
             raise KingbusError(
@@ -315,7 +316,7 @@ class ServerSeeder:
 
         With `--erase`, a server's only channel may be removed, since the operator is then repurposing the server.
         """
-        if not facts.links or (self._options.may_erase_tables and len(facts.links) == 1):
+        if not facts.links or (self._may_erase and len(facts.links) == 1):
             return
         request = FailoverRequest(candidate_address=self._address, channel=self._options.channel)
         relay, dialect = PromotionRelayClient(self._member, request).state(), facts.dialect
@@ -331,7 +332,7 @@ class ServerSeeder:
 
     def _check_donor_privileges(self, donor: AdminServerConnection, _: DatabaseServerFacts) -> None:
         """Require at the donor the privileges that the operator needs at the copy, which inherits its accounts."""
-        donor.require_privileges(self._options.replication_privileges + rights.REQUIRED_SEED_PRIVILEGES)
+        donor.require_privileges(_REQUIRED_PRIVILEGES)
 
     def _fetch_relay_addresses(self) -> set[str]:
         nodes = self._member.api.get_binlog_server_nodes(channel=self._options.channel)["nodes"]
@@ -356,15 +357,15 @@ class ServerSeeder:
         """Choose the donor, and return its state. The copy of a suspect donor will be marked as suspect too."""
         options = self._options
         target = replace(entry, identity=identity, may_promote=self._may_promote_after_seeding(entry))
-        donors = DonorChooser(self._member, options.channel, options.account, target, check)
-        donor = donors.choose_donor(options.donor_address, self._report)
+        donors = DonorChooser(self._member, options.channel, options.account, target, check, self._report)
+        donor = donors.choose_donor(self._donor)
         if donor.suspect_reason:
             self._inherited = f"its donor {donor.facts.address} was suspect: {donor.suspect_reason}"
         return donor.facts
 
     def _may_promote_after_seeding(self, entry: DatabaseInstance) -> bool:
         """Tell whether the seeded server may be promoted. An earlier `--no-promote` stays in force."""
-        return self._options.may_promote and (entry.may_promote or not entry.identity)
+        return self._may_promote and (entry.may_promote or not entry.identity)
 
     def _prepare_target_for_copy(self, entry: DatabaseInstance, facts: DatabaseServerFacts) -> None:
         """Prepare the server to be overwritten by a copy. Record its role in the cluster as `seeding`, so that no
@@ -392,7 +393,7 @@ class ServerSeeder:
             channel=self._options.channel,
         )
         self._server.close()  # Close this session, because making the server read-only may kill it.
-        self._isolate(facts.uuid)
+        fence_and_detach_server(self._member, self._options, self._report, facts.uuid)
         self._acquire_seed_lock(facts)
         if not facts.dialect.is_mariadb:
             self._server.ask("SET GLOBAL super_read_only = OFF")

@@ -12,7 +12,7 @@
 | `exit_notice` | warns the guards before semi-sync is switched off |
 | `package_upgrade` | recognizes a run of `mariadb-upgrade` |
 | `member`, `loop` | the member that a procedure asks; waits with a time limit |
-| `relay`, `next_source`, `record`, `sightings` | the admin API requests; `relay` also counts replicas by node |
+| `relay`, `next_source`, `sightings` | the admin API requests; `relay` also counts replicas by node |
 | `roles` | reads the record for the servers that may become replicas |
 | `relay_users`, `login_survey` | name the relay's generated users, and decide whose they are; read what that takes |
 | `replica_tls` | chooses a new channel's TLS settings |

@@ -42,7 +42,7 @@ def find_possibly_missing_tables(
     """Find the tables that are missing or empty on the server `copy` but not on `source`, and map each to its first row
     on `source`.
 
-    Replication lag may explain a difference, so confirm the result with `find_tables_still_missing`.
+    Replication lag may explain a difference, so confirm the result with `name_tables_still_missing`.
     """
     found: dict[QualifiedTableName, object] = {}
     for table, engine in read_user_table_engines(source).items():
@@ -53,15 +53,25 @@ def find_possibly_missing_tables(
     return found
 
 
-def find_tables_still_missing(
-    copy: AdminServerConnection, source: AdminServerConnection, found: Mapping[QualifiedTableName, object]
-) -> list[QualifiedTableName]:
+def name_tables_still_missing(
+    member: ClusterConnection,
+    copy: AdminServerConnection,
+    source: AdminServerConnection,
+    found: Mapping[QualifiedTableName, object],
+    report: Callable[[str], None],
+    *,
+    chars_max: int = 300,
+) -> str:
     """Check again the tables in `found`, which appeared to be missing or empty on the server `copy`, and return the
-    tables that still are.
+    names of those that still are, or "". Raises KingbusError.
 
-    Call this after `copy` has applied all transactions that the source had when `find_possibly_missing_tables` produced
-    `found`, so that replication lag cannot explain the difference.
+    First `copy` must apply all transactions that the source has now, so that replication lag cannot explain the
+    difference.
     """
+    if not found:
+        return ""
+    _wait_for_replica_to_apply_gtids(member, copy, look(source).executed, report)
+    source.close()  # The next query reconnects, because the wait may have outlasted the source's `wait_timeout`.
     lacking = []
     for table, row in found.items():
         own = _read_first_row(copy, table)
@@ -70,7 +80,7 @@ def find_tables_still_missing(
         # a recent write, not yet replicated, could explain the difference.
         if differs and own is not _LOCKED_TABLE_MARKER and _read_first_row(source, table) == row:
             lacking.append(table)
-    return lacking
+    return escape_and_truncate(", ".join(map(str, lacking)), chars_max)
 
 
 def _read_first_row(server: AdminServerConnection, table: QualifiedTableName) -> object:
@@ -85,7 +95,7 @@ def _read_first_row(server: AdminServerConnection, table: QualifiedTableName) ->
         return _LOCKED_TABLE_MARKER if error.code == ER_LOCK_WAIT_TIMEOUT else None
 
 
-def wait_for_replica_to_apply_gtids(
+def _wait_for_replica_to_apply_gtids(
     member: ClusterConnection, server: AdminServerConnection, gtids: GtidSet, report: Callable[[str], None]
 ) -> None:
     """Wait until the replica has applied `gtids`, for as long as it makes progress.
@@ -120,10 +130,5 @@ def describe_missing_tables(
     """
     address = get_source_address(member.api.get_binlog_syncer_status(channel=channel))
     with closing(account.create_server_connection(address, login_seconds=3.0)) as source:
-        if not (suspected := find_possibly_missing_tables(replica, source)):
-            return ""
-        wait_for_replica_to_apply_gtids(member, replica, look(source).executed, report)
-        # Reconnect to the source, because the wait may have exceeded its wait_timeout.
-        source.close()
-        lacking = find_tables_still_missing(replica, source, suspected)
-    return escape_and_truncate(", ".join(map(str, lacking)), 200)
+        suspected = find_possibly_missing_tables(replica, source)
+        return name_tables_still_missing(member, replica, source, suspected, report, chars_max=200)

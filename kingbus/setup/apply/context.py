@@ -14,6 +14,7 @@ from kingbus.mysql.servers.server import OperatorAccount
 from kingbus.setup.apply.plan import Plan
 from kingbus.setup.folder.folder import Folder
 from kingbus.setup.folder.site import SetupError, Site
+from kingbus.setup.prepare.survey import Server
 from kingbus.setup.running.nodes import SiteNodes, may_pass
 from kingbus.setup.running.state import SiteState
 
@@ -42,6 +43,10 @@ class Context:
     notes: list[str] = field(default_factory=list)
     undo: ExitStack = field(default_factory=ExitStack)
     """Takes back a first start, until the relay pulls."""
+
+    @property
+    def primary(self) -> Server:
+        return next(each.survey for each in self.state.servers if each.address == self.plan.primary)
 
     def loop(self, seconds: float = WAIT_SECONDS_MAX, pause: float = 0.2, quiet: float = 10.0) -> PollingLoop:
         return PollingLoop(self.nodes, seconds, self.report, pause=pause, quiet=quiet)

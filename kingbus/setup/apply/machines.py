@@ -10,7 +10,7 @@ from kingbus.failover.placement import generated_user
 from kingbus.failover.placement.move import move_replica
 from kingbus.failover.placement.retire import retire_server
 from kingbus.failover.rejoin.runner import RejoinOptions
-from kingbus.failover.seeded_replica import SeededReplica
+from kingbus.failover.seed.runner import ServerSeeder
 from kingbus.failover.shared import roles
 from kingbus.failover.shared.relay_accounts import is_admitted
 from kingbus.failover.shared.setup_site import name_interim
@@ -127,13 +127,13 @@ def spread(context: Context) -> None:
             context.notes.append(f"{address} was not moved to {listener}: {error}")
 
 
-def _seeded(context: Context, address: str) -> SeededReplica:
+def _seeded(context: Context, address: str) -> ServerSeeder:
     command = context.copy_command
     if not command and context.site.flavor == "mariadb":
         script = templates.find_template("seed-mariadb.sh")
         command = quote_shell_words(["bash", str(script), _find_data_dir(context, address)])
     adding = RejoinOptions(address=address, account=context.operator, channel="", adds=True)
-    return SeededReplica(
+    return ServerSeeder(
         context.nodes, adding, context.report, command=command, may_promote=address not in context.no_promote
     )
 

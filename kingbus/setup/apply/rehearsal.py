@@ -4,42 +4,36 @@ The primary stands in for the relay's log. A replica tries its login at every no
 because a firewall may treat the operator's machine differently.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import replace
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.base.errors import KingbusError
-from kingbus.base.texts import escape_and_truncate
 from kingbus.failover.adoption.plan import InstanceAddOptions, plan_attachment
 from kingbus.failover.adoption.probe import RelayLoginError, RelayLoginTest
 from kingbus.failover.adoption.survey import AttachInspector
 from kingbus.failover.channel.locks import acquire_rejoin_lock
 from kingbus.failover.shared import contents
 from kingbus.failover.shared.channels import choose_channel_for_source
-from kingbus.failover.shared.contents import wait_for_replica_to_apply_gtids
-from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.observations import RelayState
 from kingbus.failover.shared.relay import API_REQUEST_SECONDS_MAX, PromotionRelayClient
 from kingbus.mysql.servers.errors import ServerError
-from kingbus.mysql.servers.read_facts import look
-from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
+from kingbus.mysql.servers.server import AdminServerConnection
 from kingbus.relay.state.instances import DatabaseInstance
-from kingbus.setup.apply.plan import Plan
+from kingbus.setup.apply.context import Context
 from kingbus.setup.folder.site import SetupError
-from kingbus.setup.prepare.survey import Server, with_fresh_gtids
-from kingbus.setup.running.state import SiteState
+from kingbus.setup.prepare.survey import with_fresh_gtids
 from kingbus.setup.running.steps import Action
 
 
 class _FutureRelay(PromotionRelayClient):
     """The relay as it will be once it has caught up with the primary."""
 
-    def __init__(self, nodes: ClusterConnection, operator: OperatorAccount, primary: Server) -> None:
-        super().__init__(nodes, FailoverRequest(candidate_address="", channel=""))
-        self._operator = operator
-        self._primary = primary
+    def __init__(self, context: Context) -> None:
+        super().__init__(context.nodes, FailoverRequest(candidate_address="", channel=""))
+        self._operator, self._primary = context.operator, context.primary
 
     def state(self, seconds: float = API_REQUEST_SECONDS_MAX) -> RelayState:
         now, primary = super().state(seconds), with_fresh_gtids(self._operator, self._primary)
@@ -56,16 +50,13 @@ class _FutureRelay(PromotionRelayClient):
 class Rehearsal:
     """The checks of one plan. All methods block, and raise KingbusError."""
 
-    def __init__(self, nodes: ClusterConnection, operator: OperatorAccount, state: SiteState, plan: Plan) -> None:
-        primary = next(each for each in state.servers if each.address == plan.primary)
-        self._nodes = nodes
-        self._operator = operator
-        self._cluster = state.cluster
-        self._plan = plan
-        self._relay = _FutureRelay(nodes, operator, primary.survey)
-        self._inspector = AttachInspector(nodes, self._relay, operator, "")
+    def __init__(self, context: Context) -> None:
+        self._nodes, self._operator, self._report = context.nodes, context.operator, context.report
+        self._cluster, self._plan = context.state.cluster, context.plan
+        self._relay = _FutureRelay(context)
+        self._inspector = AttachInspector(context.nodes, self._relay, context.operator, "")
 
-    def check_moves(self, report: Callable[[str], None]) -> None:
+    def check_moves(self) -> None:
         # `checks.require_candidate` has judged errant transactions.
         wish = InstanceAddOptions(command="kingbus setup apply", is_failover_candidate=False)
         for address in self._plan.addresses(Action.MOVE):
@@ -75,7 +66,7 @@ class Rehearsal:
                 link = plan_attachment(survey, record, wish).replica_status
                 keeps_up = link and link.is_running and not (link.delay or link.filters)
                 if keeps_up and address in self._plan.candidates:
-                    self._require_tables(server, report)
+                    self._require_tables(server)
 
     def try_logins(self, addresses: Sequence[str]) -> None:
         """Let these replicas log in at every node; in a finished site, one node is enough."""
@@ -96,17 +87,13 @@ class Rehearsal:
                     except KingbusError as error:
                         raise SetupError(str(error), hint=choose_login_hint(error)) from error
 
-    def _require_tables(self, server: AdminServerConnection, report: Callable[[str], None]) -> None:
+    def _require_tables(self, server: AdminServerConnection) -> None:
         with closing(self._operator.create_server_connection(self._plan.primary)) as source:
-            if not (suspects := contents.find_possibly_missing_tables(server, source)):
-                return
-            wait_for_replica_to_apply_gtids(self._nodes, server, look(source).executed, report)
-            source.close()  # The wait may have outlasted its `wait_timeout`.
-            lacking = contents.find_tables_still_missing(server, source, suspects)
+            suspects = contents.find_possibly_missing_tables(server, source)
+            lacking = contents.name_tables_still_missing(self._nodes, server, source, suspects, self._report)
         if lacking:
             raise SetupError(
-                f"{server.address} lacks these tables of the primary, or their rows: "
-                f"{escape_and_truncate(', '.join(map(str, lacking)), 300)}",
+                f"{server.address} lacks these tables of the primary, or their rows: {lacking}",
                 hint=f"rebuild that replica, or keep it as one that is never promoted: --no-promote {server.address}",
             )
 

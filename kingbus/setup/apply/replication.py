@@ -39,7 +39,6 @@ from kingbus.setup.folder.bundle import SOURCE_CA
 from kingbus.setup.folder.contents import generate_password
 from kingbus.setup.folder.site import SITE_FILE, SNAPSHOT_PASSWORD_FILE, SNAPSHOT_USER, Account, SetupError
 from kingbus.setup.prepare.start import RESERVE_MIN, require_start
-from kingbus.setup.prepare.survey import Server
 from kingbus.setup.running import accounts, logged_accounts
 from kingbus.setup.running.accounts import AccountState
 
@@ -106,7 +105,7 @@ def move_replicas(context: Context, addresses: Sequence[str]) -> None:
 
 def try_logins(context: Context, when: Trial) -> list[str]:
     if addresses := context.plan.trials[when]:
-        Rehearsal(context.nodes, context.operator, context.state, context.plan).try_logins(addresses)
+        Rehearsal(context).try_logins(addresses)
     return []
 
 
@@ -185,12 +184,12 @@ def _add(context: Context, address: str, *, is_dry: bool) -> list[str]:
 
 
 def get_mode(context: Context) -> str:
-    return GTID_MODE if context.site.kind.needs_gtids else _get_primary(context).mode
+    return GTID_MODE if context.site.kind.needs_gtids else context.primary.mode
 
 
 def plan_start(context: Context) -> Start:
     """Choose where a relay that has never pulled begins."""
-    primary, mode, wanted = _get_primary(context), get_mode(context), context.site.start_from
+    primary, mode, wanted = context.primary, get_mode(context), context.site.start_from
     require_start(wanted, primary, mode, hint=f"remove start_from from {context.path / SITE_FILE}, or set it to")
     reserve = min(
         (each.reserve for each in context.state.cluster.members.values() if each.reserve), default=RESERVE_MIN
@@ -218,7 +217,7 @@ def await_backlog(context: Context) -> None:
 
 def _await_present_end(context: Context) -> None:
     """Wait for what the primary has now, as long as the relay advances."""
-    facts = _get_primary(context).facts
+    facts = context.primary.facts
     with closing(context.operator.create_server_connection(facts.address)) as server:
         files = server.list_binlog_files()
         executed = executed_at(server) if get_mode(context) == GTID_MODE else None
@@ -247,10 +246,6 @@ def _await_present_end(context: Context) -> None:
         return f"the relay copies {name}, and has {format_size(left)} of {format_size(total)} to go"
 
     wait_or_refuse(loop, turn, hint="see `kingbus source status`, and repeat this command")
-
-
-def _get_primary(context: Context) -> Server:
-    return next(each.survey for each in context.state.servers if each.address == context.plan.primary)
 
 
 def list_snapshot_grants(

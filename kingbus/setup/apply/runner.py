@@ -99,8 +99,8 @@ def _try_plan(context: Context, is_last: bool) -> Plan | None:
     renewals = [Step(Action.RENEW, "", each) for each in _renewal(context).check(state)] if context.site.former else []
     context.state, context.plan = state, replace(found, steps=[*found.steps, *renewals])
     if not context.site.kind.has_one_server:
-        rehearsal = Rehearsal(context.nodes, context.operator, state, found)
-        rehearsal.check_moves(context.report)
+        rehearsal = Rehearsal(context)
+        rehearsal.check_moves()
         rehearsal.try_logins(found.trials[Trial.AT_ONCE])
     machines.check(context)
     if not cluster.source:

@@ -18,7 +18,7 @@ UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 def test_source_that_lost_commits_is_refused_even_after_reusing_their_gtids(last, words):
     status = {"executed_gtid_set": f"{UUID}:1-9", "error_code": "history-differs"}
     member = SimpleNamespace(api=SimpleNamespace(get_binlog_syncer_status=lambda **_: status))
-    chooser = DonorChooser(member, "", None, DatabaseInstance(address="b:1"), print)
+    chooser = DonorChooser(member, "", None, DatabaseInstance(address="b:1"), print, print)
     source = DatabaseServerFacts(
         address="a:1",
         dialect=ReplicationSqlDialect.from_version_string("8.4.0"),
@@ -27,4 +27,4 @@ def test_source_that_lost_commits_is_refused_even_after_reusing_their_gtids(last
         executed=GtidSet.parse(f"{UUID}:1-{last}"),
     )
     with pytest.raises(KingbusError, match=words):
-        chooser._check_relay_can_fill_gtid_gap(source, print, is_the_source=True)
+        chooser._check_relay_can_fill_gtid_gap(source, is_the_source=True)
