@@ -12,7 +12,7 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.texts import escape_and_truncate, quote_shell_word
 from kingbus.failover.adoption import logged_load
 from kingbus.failover.adoption.survey import AttachInspection
-from kingbus.failover.rejoin.errors import RewindCannotRestoreDataError
+from kingbus.failover.rejoin.options import RewindCannotRestoreDataError
 from kingbus.failover.shared.channels import ChannelOrigin, ClassifiedReplicationChannel
 from kingbus.failover.shared.upstreams import list_channels_from_source
 from kingbus.mysql.binlog.gtid import GTID_NUMBER_MAX, GtidSet, abbreviate_gtid_set

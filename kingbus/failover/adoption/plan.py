@@ -10,7 +10,7 @@ from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import format_source_rejoin_command
 from kingbus.failover.adoption.checks import must_apply_relay_log_first, require_safe_to_attach_to_relay
 from kingbus.failover.adoption.survey import AttachInspection
-from kingbus.failover.rejoin.errors import ErrantTransactionsError
+from kingbus.failover.rejoin.options import ErrantTransactionsError
 from kingbus.failover.shared.channels import (
     ChannelOrigin,
     ClassifiedReplicationChannel,

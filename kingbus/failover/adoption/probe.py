@@ -74,6 +74,7 @@ class RelayLoginError(KingbusError):
             self.hint = "use --listener HOST:PORT to name an address at which the database server can reach the relay"
 
 
+@dataclass(eq=False, repr=False)
 class RelayLoginTest:
     """Tests that a database server can log in at the relay as a replica, before its replication is changed. All methods
     block, and raise KingbusError.
@@ -82,24 +83,21 @@ class RelayLoginTest:
     try instead of the cluster members' own addresses.
     """
 
-    def __init__(
-        self, relay: PromotionRelayClient, *, user: tuple[str, Secret] | None, listeners: Sequence[Address]
-    ) -> None:
-        self._relay = relay
-        self._user = user
-        self._listeners = listeners
+    relay: PromotionRelayClient
+    user: tuple[str, Secret] | None
+    listeners: Sequence[Address]
 
     def list_relay_addresses(self, server_id: int = 0) -> list[Address]:
         """List the kingbus addresses from which a replica could replicate, best first. Addresses given with
         `--listener` replace the nodes' own. Raises KingbusError if no node accepts replicas.
         """
-        nodes = self._relay.rank_listeners_for_replica(server_id)
+        nodes = self.relay.rank_listeners_for_replica(server_id)
         if not nodes:
             raise KingbusError(
                 "no member listens for replicas, so the server has no relay address to replicate from",
                 hint="kingbus server start",
             )
-        return list(self._listeners) or nodes
+        return list(self.listeners) or nodes
 
     def find_working_endpoint(
         self,
@@ -151,28 +149,28 @@ class RelayLoginTest:
         if tls or (link is not None and link.tls):
             return [tls]
         if link is None:
-            return self._relay.list_tls_choices(self._relay.state(), facts.dialect) or [tls]
-        return [replica_tls.FROM_CLEAR_TEXT if self._relay.is_tls_offered(facts.dialect) else tls]
+            return self.relay.list_tls_choices(self.relay.state(), facts.dialect) or [tls]
+        return [replica_tls.FROM_CLEAR_TEXT if self.relay.is_tls_offered(facts.dialect) else tls]
 
     def _is_channel_connected_to_relay(self, link: ReplicaStatus, tls: Mapping[str, str]) -> bool:
         if link.has_tls_failed and tls:
             return True  # It reaches the address, and is about to get other settings.
-        return channel_connects_to(link, self._relay.state().own) and not link.cannot_connect
+        return channel_connects_to(link, self.relay.state().own) and not link.cannot_connect
 
     @contextmanager
     def _test_credentials(self, facts: DatabaseServerFacts) -> Iterator[tuple[str, str]]:
-        if self._user is not None:
-            yield self._user[0], self._user[1].reveal()
+        if self.user is not None:
+            yield self.user[0], self.user[1].reveal()
             return
         prefix, advice = PROBE_USER_PREFIX, relay_users.USE_EXISTING_USER_HINT
-        login = self._relay.create_user(prefix, facts.server_id, otherwise=advice)
+        login = self.relay.create_user(prefix, facts.server_id, otherwise=advice)
         try:
             yield login
         finally:
             # Ignore a failure to drop the temporary kingbus user for the login test, because the next
             # `kingbus instance add` reuses that user.
             with suppress(KingbusError):
-                self._relay.drop_replication_user(prefix, facts.server_id)
+                self.relay.drop_replication_user(prefix, facts.server_id)
 
     def _try_relay_login(
         self,
@@ -248,7 +246,7 @@ class RelayLoginTest:
             now = time.monotonic()
             if link.receives == "Yes" and identify_connected_server(link, is_mariadb=facts.dialect.is_mariadb):
                 logged_in_at = logged_in_at or now
-            is_retried = link.is_login_refused and self._user is None
+            is_retried = link.is_login_refused and self.user is None
             has_failed = link.receive_error and not (is_retried and now < began + NEW_USER_LOGIN_RETRY_SECONDS)
             is_accepted = logged_in_at is not None and now > logged_in_at + TEST_CONNECTION_SECONDS
             if has_failed or is_accepted or now > began + CONNECT_SECONDS_MAX:
@@ -258,7 +256,7 @@ class RelayLoginTest:
     def _describe_login_failure(self, facts: DatabaseServerFacts, link: ReplicaStatus) -> str:
         """Say why the test login failed, or return "" if it reached the right cluster and channel."""
         peer = identify_connected_server(link, is_mariadb=facts.dialect.is_mariadb)
-        if peer and peer not in self._relay.state().own:
+        if peer and peer not in self.relay.state().own:
             return (
                 "the address is answered by another server, or by another channel of the relay, "
                 f"with the identity {peer}"

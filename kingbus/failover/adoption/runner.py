@@ -26,10 +26,9 @@ from kingbus.failover.channel.locks import acquire_rejoin_lock
 from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.rejoin import rewind
 from kingbus.failover.rejoin.comparison import GtidHistoryComparer
-from kingbus.failover.rejoin.errors import ErrantTransactionsError, RewindCannotRestoreDataError
+from kingbus.failover.rejoin.options import ErrantTransactionsError, RejoinOptions, RewindCannotRestoreDataError
 from kingbus.failover.rejoin.runner import (
     FormerSourceRejoiner,
-    RejoinOptions,
     advise_on_replica_config_file,
     make_reseed_required_error,
 )
@@ -38,7 +37,6 @@ from kingbus.failover.shared.channels import ChannelOrigin, identify_connected_s
 from kingbus.failover.shared.login_survey import has_borrowed_login
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
-from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.observations import SettingsBeforeFence, is_temporary_kingbus_channel
 from kingbus.failover.shared.relay import PromotionRelayClient, report_omissions
 from kingbus.failover.shared.relay_accounts import grant_reserved_connection
@@ -90,8 +88,7 @@ class InstanceAddRun:
         self._options = options
         self._report = report
         self._address = options.address
-        self._request = FailoverRequest(candidate_address=options.address, channel=options.channel)
-        self._relay = PromotionRelayClient(member, self._request)
+        self._relay = PromotionRelayClient(member, options.failover_request)
         self._surveyor = AttachInspector(member, self._relay, options.account, options.channel)
         self._probe = RelayLoginTest(
             self._relay, user=options.replica_credentials, listeners=options.relay_listener_addresses
@@ -190,7 +187,7 @@ class InstanceAddRun:
         # server with transactions from other sources, because those look like a diverged history.
         may_differ = survey.foreign and survey.server_state.dialect.is_mariadb
         with suppress(RewindCannotRestoreDataError) if may_differ else nullcontext():
-            GtidHistoryComparer(self._member, self._request, self._options.account).require_binlog_samples_match_relay()
+            GtidHistoryComparer(self._member, self._options).require_binlog_samples_match_relay()
         if self._wish.is_failover_candidate:
             with nullcontext() if is_dry else self._marking_wiped_if_tables_missing():
                 self._require_source_tables_present(survey, planned)

@@ -69,26 +69,24 @@ class AttachInspection:
     source_tables: frozenset[QualifiedTableName] | None = None
 
 
+@dataclass(eq=False, repr=False)
 class AttachInspector:
     """Reads the state of a database server, of its replication channels and of the relay, before `kingbus instance add`
     attaches the server. All methods block and raise KingbusError.
     """
 
-    def __init__(
-        self, member: ClusterConnection, relay: PromotionRelayClient, account: OperatorAccount, channel: str
-    ) -> None:
-        self._member = member
-        self._relay = relay
-        self._account = account
-        self._channel = channel
+    member: ClusterConnection
+    relay: PromotionRelayClient
+    account: OperatorAccount
+    channel: str
 
     def inspect_server(self, server: AdminServerConnection) -> AttachInspection:
         facts, executed = look(server), executed_at(server)
-        relay = self._relay.state()
-        with closing(self._account.create_server_connection(relay.source, seconds=LOGIN_TIMEOUT_SECONDS)) as source:
+        relay = self.relay.state()
+        with closing(self.account.create_server_connection(relay.source, seconds=LOGIN_TIMEOUT_SECONDS)) as source:
             has_source, known, place = self._read_source_gtids(source, relay)
             history = build_source_lineage(relay, known, place)
-            channels = tuple(classify_replication_channels(server, facts, self._account, history))
+            channels = tuple(classify_replication_channels(server, facts, self.account, history))
             is_indirect = any(each.origin is ChannelOrigin.INDIRECT for each in channels)
             source_tables = None
             if has_source and is_indirect:
@@ -102,7 +100,7 @@ class AttachInspector:
         # Wait briefly for kingbus to catch up, because a server that replicates directly from the source may have
         # received the newest transactions first.
         relay = self._wait_until_relay_has_gtids(facts, had.filter_by_uuids(known.uuids()), relay)
-        status = self._member.api.get_binlog_server_nodes(channel=self._channel)
+        status = self.member.api.get_binlog_server_nodes(channel=self.channel)
         purged = GtidSet.parse(status["purged_gtid_set"])
         known = known.union(relay.executed.subtract(relay.accepted_lost_gtids))
         is_mariadb = facts.dialect.is_mariadb
@@ -135,7 +133,7 @@ class AttachInspector:
         relay = self._wait_until_relay_has_gtids(
             survey.server_state,
             GtidSet.parse(str(position)).filter_by_uuids(survey.source_history.source_gtids.uuids()),
-            self._relay.state(),
+            self.relay.state(),
         )
         history = replace(survey.source_history, source_gtids=survey.source_history.source_gtids.union(relay.executed))
         return replace(survey, resume_gtid_position=position, relay_state=relay, source_history=history)
@@ -159,7 +157,7 @@ class AttachInspector:
             if relay.status != "running":
                 break
             time.sleep(_POLL_SECONDS)
-            relay = self._relay.state()
+            relay = self.relay.state()
         return relay
 
     def find_resume_position(
@@ -187,7 +185,7 @@ class AttachInspector:
         """
         with (
             suppress(ServerError),
-            closing(self._account.create_server_connection(link.address, seconds=LOGIN_TIMEOUT_SECONDS)) as upstream,
+            closing(self.account.create_server_connection(link.address, seconds=LOGIN_TIMEOUT_SECONDS)) as upstream,
         ):
             query = "SELECT BINLOG_GTID_POS(%s, %s), @@GLOBAL.server_id"
             found, server_id = upstream.rows(query, link.executed_until, seconds=60.0)[0]

@@ -5,7 +5,7 @@ All accounts of a server are read from the schema `mysql`, with one query for ea
 
 import json
 import time
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -62,9 +62,12 @@ class Survey:
     """Whether replication may still close the gaps."""
 
 
-class AccountWarning(NamedTuple):
+class CandidateWarning(NamedTuple):
     text: str
     action: str
+
+    def __str__(self) -> str:
+        return f"{self.text}. {self.action[0].upper()}{self.action[1:]}"
 
 
 def survey_accounts(
@@ -125,7 +128,7 @@ def _has_applied(
 
 def find_warning(
     operator: OperatorAccount, primary: str, replica: str, *, relay_user: str = ""
-) -> AccountWarning | None:
+) -> CandidateWarning | None:
     """Say what a candidate lacks, or that this is unknown. This call blocks, and raises nothing."""
     unknown = f"it is unknown whether {replica} has the applications' accounts"
     try:
@@ -138,24 +141,16 @@ def find_warning(
     except KingbusError as error:
         is_denied = isinstance(error, ServerError) and error.is_access_denied
         action = "give --as a user who has SELECT ON mysql.*" if is_denied else "repeat this command"
-        return AccountWarning(f"{unknown}: {error}", f"to compare them, {action}")
+        return CandidateWarning(f"{unknown}: {error}", f"to compare them, {action}")
     if not found.gaps:
         return None
     copy = f"kingbus instance copy-accounts {quote_shell_word(replica)} --from {quote_shell_word(primary)}"
     action = f"unless that is intended, copy them: {copy} {operator.login_options}"
     if found.is_behind:
         text = f"{unknown}, because it lags, and may still get them. So far: {summarize(found.gaps)}"
-        return AccountWarning(text, f"if that stays so, and {action}")
+        return CandidateWarning(text, f"if that stays so, and {action}")
     lacks = f"{replica} lacks accounts or grants of {primary}, so applications may be refused after a failover"
-    return AccountWarning(f"{lacks if found.gaps[0].is_certain else unknown}: {summarize(found.gaps)}", action)
-
-
-def list_account_warnings(
-    operator: OperatorAccount, primary: str, candidates: Iterable[str], *, relay_user: str = ""
-) -> list[str]:
-    """Return one line for each candidate that has a warning."""
-    found = (find_warning(operator, primary, each, relay_user=relay_user) for each in sorted(candidates))
-    return [f"{text}. {action[0].upper()}{action[1:]}" for text, action in filter(None, found)]
+    return CandidateWarning(f"{lacks if found.gaps[0].is_certain else unknown}: {summarize(found.gaps)}", action)
 
 
 def read_server_accounts(catalog: Catalog) -> ServerAccounts:

@@ -98,7 +98,7 @@ def guard(
     from kingbus.failover.guard.runner import Guard, GuardOptions
     from kingbus.failover.guard.start_watch import StartWatch, find_root
     from kingbus.failover.promotion.runner import PromotionOptions
-    from kingbus.failover.rejoin.runner import RejoinOptions
+    from kingbus.failover.rejoin.options import RejoinOptions
 
     def report(line: str) -> None:
         text = add_channel_option_to_commands(line, channel)

@@ -21,7 +21,7 @@ from kingbus.cli.common.output import print_stderr
 
 if TYPE_CHECKING:
     from kingbus.base.security.secrets import Secret
-    from kingbus.failover.rejoin.runner import RejoinOptions
+    from kingbus.failover.rejoin.options import RejoinOptions
 
 
 ReplicaUserOption = Annotated[
@@ -65,7 +65,7 @@ def build_rejoin_options(
     server: str, user: str, replica_user: str, listeners: list[str] | None, password_file: Path | None, channel: str
 ) -> RejoinOptions:
     """Build the options with which a server becomes a replica of the relay. Raises UsageError."""
-    from kingbus.failover.rejoin.runner import RejoinOptions
+    from kingbus.failover.rejoin.options import RejoinOptions
 
     address = str(parse_address_option("HOST:PORT", server))
     return RejoinOptions(
@@ -133,7 +133,7 @@ def working(channel: str) -> Iterator[ExitStack]:
     On an error, --channel is added to the commands that the error's hint suggests. If a server must be rebuilt, the
     command for that is printed on a line of its own.
     """
-    from kingbus.failover.rejoin.errors import ReseedRequiredError
+    from kingbus.failover.rejoin.options import ReseedRequiredError
 
     try:
         with ExitStack() as stack, interruptible():

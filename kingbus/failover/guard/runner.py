@@ -39,7 +39,7 @@ from kingbus.failover.guard.watcher import POLL_INTERVAL_SECONDS, ServerWatcher
 from kingbus.failover.guard.witness import CommitSafety
 from kingbus.failover.promotion.call_off import call_off
 from kingbus.failover.promotion.runner import GuardFindings, Promotion, PromotionOptions
-from kingbus.failover.rejoin.runner import RejoinOptions
+from kingbus.failover.rejoin.options import RejoinOptions
 from kingbus.failover.review.runner import SourceReview
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.observations import ConcurrentPromotionError

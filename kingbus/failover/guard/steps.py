@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import wait
 from contextlib import closing, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any, Final, cast
 
 from kingbus.admin.api.client import AdminApiError
@@ -28,8 +28,8 @@ from kingbus.failover.guard.rule import (
 )
 from kingbus.failover.placement.move import repoint
 from kingbus.failover.promotion.settings import restore_lent_settings
-from kingbus.failover.rejoin.errors import PossiblyConfirmedCommitsError, ReseedRequiredError
-from kingbus.failover.rejoin.runner import FormerSourceRejoiner, RejoinOptions, fence
+from kingbus.failover.rejoin.options import PossiblyConfirmedCommitsError, RejoinOptions, ReseedRequiredError
+from kingbus.failover.rejoin.runner import FormerSourceRejoiner, fence
 from kingbus.failover.semi_sync import on as semi_sync
 from kingbus.failover.shared import events, package_upgrade, statements
 from kingbus.failover.shared.member import ClusterConnection
@@ -107,6 +107,7 @@ def _run_while_pinging_lock_session(server: AdminServerConnection, work: Callabl
     done.result()
 
 
+@dataclass(eq=False, repr=False)
 class GuardStepExecutor:
     """Performs the guard's actions, such as making a server read-only or reattaching it as a replica, on one database
     server, in one thread.
@@ -115,23 +116,17 @@ class GuardStepExecutor:
     current. That answer may be seconds old, so the cluster's leader is also asked just before the server is changed.
     """
 
-    def __init__(
-        self,
-        member: ClusterConnection,
-        options: RejoinOptions,
-        may_act: Callable[[GuardViewData], bool],
-        report: Callable[[str], None],
-        failures: FailureReporter,
-    ) -> None:
-        self.failures = failures
-        self.member = member
-        self.options = options
-        self.may_act = may_act
+    member: ClusterConnection
+    options: RejoinOptions
+    may_act: Callable[[GuardViewData], bool]
+    report: Callable[[str], None]
+    failures: FailureReporter
+
+    def __post_init__(self) -> None:
         self.started = 0
         """The database server's last known start time. It is kept in memory only while the cluster has no record of
         this server in which to store it.
         """
-        self.report = report
         self.ours = frozenset[str]()
         """The addresses and identities of the relay and its sources, as of the last poll."""
         self._failure: tuple[object, str] = None, ""

@@ -95,6 +95,7 @@ def _read_columns(server: AdminServerConnection, schema: str, names: Sequence[st
     return found
 
 
+@dataclass(eq=False, repr=False)
 class ColumnCheck:
     """Compares the columns in the background, while the old source still takes writes.
 
@@ -105,16 +106,12 @@ class ColumnCheck:
     statements redefine: readers get those statements, or else the relay refuses the server.
     """
 
-    def __init__(
-        self,
-        read: Callable[[Collection[QualifiedTableName]], Reading],
-        fetch_redefined: Callable[[], Mapping[str, Collection[str]]],
-        report: Callable[[str], None],
-        *,
-        is_accepted: bool,
-    ) -> None:
-        self._read, self._fetch_redefined, self._report = read, fetch_redefined, report
-        self._is_accepted = is_accepted
+    read: Callable[[Collection[QualifiedTableName]], Reading]
+    fetch_redefined: Callable[[], Mapping[str, Collection[str]]]
+    report: Callable[[str], None]
+    is_accepted: bool
+
+    def __post_init__(self) -> None:
         self._reading: Future[Reading] | None = None
         self._suspects: TableColumns = {}
         self._target: DatabaseServerFacts | None = None
@@ -131,7 +128,7 @@ class ColumnCheck:
             if self._suspects and not has_caught_up(observed, self._target):
                 why = f"{address} has other columns, and has yet to apply the statements that may change them"
                 return "" if step in _CATCH_UP_STEPS else why
-            self._reading = run_in_daemon_thread(partial(self._read, self._suspects))
+            self._reading = run_in_daemon_thread(partial(self.read, self._suspects))
         if has_ended := bool(wait([self._reading], _POLL_SECONDS).done):
             self._take(self._reading.result())
         if not has_ended or self._suspects:
@@ -140,7 +137,7 @@ class ColumnCheck:
         if self._differences:
             named = ", ".join(f"{table} ({text})" for table, text in sorted(self._differences.items()))
             text = f"{address} has other columns in {escape_and_truncate(named, 500)}"
-            if not self._is_accepted:
+            if not self.is_accepted:
                 raise PromotionError(
                     f"{text}, and readers get no statement for that",
                     hint="make the tables alike. Or wait until each reader has all that the relay has, make the same "
@@ -148,18 +145,18 @@ class ColumnCheck:
                     f"kingbus source failover --to {quote_shell_word(address)} --accept-unproven. Afterwards start "
                     "those connectors so that they read the schema anew",
                 )
-            self._report(f"warning: {text}. Each reader needs these columns")
+            self.report(f"warning: {text}. Each reader needs these columns")
         return ""
 
     def _take(self, found: Reading) -> None:
         settled = {table for table, columns in found.old.items() if self._suspects.get(table) == columns}
-        redefined = self._fetch_redefined() if settled else {}
+        redefined = self.fetch_redefined() if settled else {}
         for table in settled:
             explained = redefined.get(str(table).casefold(), ())
             if text := describe_difference(found.old[table], found.new[table], explained):
                 self._differences[str(table)] = text
         if found.trouble:
-            self._report(f"warning: not all tables' columns were compared: {escape_and_truncate(found.trouble, 300)}")
+            self.report(f"warning: not all tables' columns were compared: {escape_and_truncate(found.trouble, 300)}")
         self._suspects = {table: columns for table, columns in found.old.items() if table not in settled}
         self._reading = self._target = None
 

@@ -3,6 +3,7 @@ caught up. It changes no settings on the database servers.
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Final
 
@@ -32,6 +33,7 @@ class PlaceNeededError(KingbusError):
     """The relay has no GTIDs, so only the failover itself shows whether the new source has caught up."""
 
 
+@dataclass(eq=False, repr=False)
 class RelaySourceSwitch:
     """Waits until a replica has caught up, and then makes that replica the relay's source, without changing any
     server's settings.
@@ -39,19 +41,14 @@ class RelaySourceSwitch:
     The callback `attach` is called once if the replica is behind and does not replicate from the relay.
     """
 
-    def __init__(
-        self,
-        member: ClusterConnection,
-        request: FailoverRequest,
-        *,
-        seconds: float,
-        attach: Callable[[], None] | None,
-        report: Callable[[str], None],
-    ) -> None:
-        self._member = member
-        self._request = request
-        self._attach = attach
-        self._loop = PollingLoop(member, seconds, report, pause=POLL_SECONDS, quiet=0.0)
+    member: ClusterConnection
+    request: FailoverRequest
+    seconds: float
+    attach: Callable[[], None] | None
+    report: Callable[[str], None]
+
+    def __post_init__(self) -> None:
+        self._loop = PollingLoop(self.member, self.seconds, self.report, pause=POLL_SECONDS, quiet=0.0)
         self._reply: FailoverData | None = None
         self._has_attached = False
         self._missing = ""
@@ -64,7 +61,7 @@ class RelaySourceSwitch:
         Raises SourceSwitchTimeoutError if the replica is not ready by the deadline, and KingbusError for other
         failures.
         """
-        to = self._request.candidate_address
+        to = self.request.candidate_address
         try:
             self._loop.run(self._switch_source_if_caught_up)
         except DeadlinePassedError as error:
@@ -86,7 +83,7 @@ class RelaySourceSwitch:
             try:
                 # Send the request as repeatable, because the chosen server may already be the relay's source, if the
                 # relay switched by itself or an earlier request got no answer.
-                self._reply = self._request.switch_relay_to_candidate(self._member.api, is_repeatable=True)
+                self._reply = self.request.switch_relay_to_candidate(self.member.api, is_repeatable=True)
             except AdminApiError as error:
                 self._is_unsure |= error.status in {HTTP_STATUS_NO_REPLY, HTTPStatus.SERVICE_UNAVAILABLE}
                 if error.status != SOURCE_REFUSED_HTTP_STATUS:
@@ -98,16 +95,16 @@ class RelaySourceSwitch:
                     raise
             else:
                 return None
-        if self._attach is not None and not self._has_attached and _needs_attaching_to_relay(found):
-            self._attach()
+        if self.attach is not None and not self._has_attached and _needs_attaching_to_relay(found):
+            self.attach()
             self._has_attached = True
         return self._describe_why_candidate_not_ready(found)
 
     def _compare_candidate_with_relay(self) -> CandidateData:
         """Let the relay compare the next source with its log. Raises KingbusError if that server is unfit."""
-        api, channel = self._member.api, self._request.channel
+        api, channel = self.member.api, self.request.channel
         try:
-            found = self._request.compare_candidate_with_relay(api)
+            found = self.request.compare_candidate_with_relay(api)
         except AdminApiError as error:
             if error.status == HTTPStatus.CONFLICT and api.get_binlog_server_nodes(channel=channel).get("by_position"):
                 raise PlaceNeededError(str(error)) from error
@@ -117,7 +114,7 @@ class RelaySourceSwitch:
         return found
 
     def _describe_why_candidate_not_ready(self, found: CandidateData) -> str:
-        to = self._request.candidate_address
+        to = self.request.candidate_address
         if found["verdict"] == "unreachable":
             return f"{to} does not answer: {found['reason']}"
         if _would_lose_transactions(found):

@@ -134,7 +134,7 @@ def _next_step_after_switch(observed: PromotionObservations) -> PromotionStep:
     new, relay = observed.new, observed.relay
     direct = list_channels_to_sources(observed)
     if (
-        step := _old_source_stop_writes_step(observed)
+        step := _stop_writes_step(observed, observed.old)
         or _apply_relay_log_step(observed)
         or _candidate_catch_up_step(observed)
     ):
@@ -173,10 +173,6 @@ def _stop_writes_step(observed: PromotionObservations, old: OldSourceState) -> P
     if not is_old_source_fenced(observed, old):
         return PromotionStep(PromotionStepKind.FENCE, old=old)
     return PromotionStep(PromotionStepKind.EXPEL, old=old) if old.has_writers else None
-
-
-def _old_source_stop_writes_step(observed: PromotionObservations) -> PromotionStep | None:
-    return _stop_writes_step(observed, observed.old)
 
 
 def _drain_other_primaries_step(observed: PromotionObservations) -> PromotionStep | None:
@@ -219,7 +215,7 @@ def _drain_other_primaries_step(observed: PromotionObservations) -> PromotionSte
 
 
 def _stop_writes_step_when_caught_up(observed: PromotionObservations) -> PromotionStep | None:
-    step = _old_source_stop_writes_step(observed)
+    step = _stop_writes_step(observed, observed.old)
     if step is None or step.kind is not PromotionStepKind.FENCE:
         return step
     if first := _drain_other_primaries_step(observed):

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from kingbus.base.api_types import SyncerStatusData
 from kingbus.base.errors import KingbusError
-from kingbus.failover.app_accounts.survey import list_account_warnings
+from kingbus.failover.app_accounts.survey import CandidateWarning, find_warning
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.mysql.servers.behaviour.differences import (
     Difference,
@@ -21,14 +21,6 @@ from kingbus.mysql.servers.behaviour.differences import (
 from kingbus.mysql.servers.behaviour.reading import read_behaviour
 from kingbus.mysql.servers.errors import ServerRefusedError
 from kingbus.mysql.servers.server import OperatorAccount
-
-
-class SettingsWarning(NamedTuple):
-    text: str
-    action: str
-
-    def __str__(self) -> str:
-        return f"{self.text}. {self.action[0].upper()}{self.action[1:]}"
 
 
 class Disputed(NamedTuple):
@@ -72,13 +64,13 @@ def compare_settings(
 
 def find_settings_warning(
     operator: OperatorAccount, primary: str, candidate: str, disputed: Disputed = UNDISPUTED
-) -> SettingsWarning | None:
+) -> CandidateWarning | None:
     """Say how a candidate differs, or that this is unknown."""
     try:
         found = compare_settings(operator, primary, candidate, disputed)
     except KingbusError as error:
         text = f"it is unknown whether {candidate} has the settings of {primary}: {error}"
-        return SettingsWarning(text, f"to compare them: kingbus doctor {operator.login_options}")
+        return CandidateWarning(text, f"to compare them: kingbus doctor {operator.login_options}")
     if not found:
         return None
     text = describe_differences(primary, candidate, found)
@@ -87,7 +79,7 @@ def find_settings_warning(
         action = f"it was the primary before, and may have the right values: {operator.command('review')}"
     elif disputed.uncompared_source:
         text += f". Either may be right, since the primary was never compared with {disputed.uncompared_source}"
-    return SettingsWarning(text, action)
+    return CandidateWarning(text, action)
 
 
 def list_candidate_warnings(
@@ -100,10 +92,9 @@ def list_candidate_warnings(
 ) -> list[str]:
     """Return a line for each candidate that lacks accounts, and one for each that has other settings."""
     settings = (find_settings_warning(operator, primary, each, disputed) for each in sorted(candidates))
-    accounts = list_account_warnings(
-        operator, primary, {*candidates} - {disputed.holder_of_accounts}, relay_user=relay_user
-    )
-    return [*accounts, *map(str, filter(None, settings))]
+    lacking = sorted({*candidates} - {disputed.holder_of_accounts})
+    accounts = (find_warning(operator, primary, each, relay_user=relay_user) for each in lacking)
+    return [str(each) for each in (*accounts, *settings) if each]
 
 
 def copy_settings(

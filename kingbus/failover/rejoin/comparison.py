@@ -1,25 +1,25 @@
 """Finds the transactions that only a former source has, and checks that the rest of its history matches the relay's."""
 
 from contextlib import closing
+from dataclasses import dataclass
 from typing import Final
 
 from kingbus.admin.api.client import AdminApiError
 from kingbus.base.errors import KingbusError
 from kingbus.failover.rejoin import own_log
-from kingbus.failover.rejoin.errors import RewindCannotRestoreDataError
+from kingbus.failover.rejoin.options import RejoinOptions, RewindCannotRestoreDataError
 from kingbus.failover.rejoin.sets import (
     SharedAndUnreplicatedGtids,
     split_mariadb_unreplicated_gtids,
     split_mysql_unreplicated_gtids,
 )
 from kingbus.failover.shared.member import ClusterConnection
-from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.relay import get_source_address
 from kingbus.failover.shared.upstreams import executed_at
 from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set
 from kingbus.mysql.servers.errors import ServerError
 from kingbus.mysql.servers.facts import DatabaseServerFacts
-from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
+from kingbus.mysql.servers.server import AdminServerConnection
 from kingbus.recover.mistakes.finding import SelectionSummary
 from kingbus.recover.mistakes.log.found import transaction_time
 from kingbus.recover.mistakes.selection import TransactionSelection, find_selected_transactions
@@ -31,6 +31,7 @@ _DIVERGED_HISTORY_CODES: Final = frozenset(
 )
 
 
+@dataclass(eq=False, repr=False)
 class GtidHistoryComparer:
     """Compares a former source's transactions with the relay's before that server becomes a replica, without changing
     anything.
@@ -39,10 +40,8 @@ class GtidHistoryComparer:
     of the data.
     """
 
-    def __init__(self, member: ClusterConnection, request: FailoverRequest, account: OperatorAccount) -> None:
-        self._member = member
-        self._request = request
-        self._account = account
+    member: ClusterConnection
+    options: RejoinOptions
 
     def split_shared_and_unreplicated(
         self, server: AdminServerConnection, state: DatabaseServerFacts
@@ -52,7 +51,7 @@ class GtidHistoryComparer:
         """
         # Read the server's GTIDs before the relay's, so that a new transaction cannot make the server seem ahead.
         executed = executed_at(server)
-        status = self._member.api.get_binlog_syncer_status(channel=self._request.channel)
+        status = self.member.api.get_binlog_syncer_status(channel=self.options.channel)
         relayed = GtidSet.parse(status["executed_gtid_set"])
         had = relayed.subtract(GtidSet.parse(status["given_up_gtid_set"]))
         had.update(GtidSet.parse(status["harmless_gtid_set"]))
@@ -68,7 +67,7 @@ class GtidHistoryComparer:
         if compared().unreplicated_gtids:
             try:
                 with closing(
-                    self._account.create_server_connection(get_source_address(status), login_seconds=3.0)
+                    self.options.account.create_server_connection(get_source_address(status), login_seconds=3.0)
                 ) as source:
                     had.update(executed_at(source))
             except ServerError:
@@ -89,7 +88,7 @@ class GtidHistoryComparer:
 
     def require_binlog_samples_match_relay(self) -> None:
         """Raise RewindCannotRestoreDataError if samples of the server's binary log differ from the relay's log."""
-        compared = self._request.compare_candidate_with_relay(self._member.api, ignores_old_source=True)
+        compared = self.options.failover_request.compare_candidate_with_relay(self.member.api, ignores_old_source=True)
         if compared.get("code") in _DIVERGED_HISTORY_CODES:
             raise RewindCannotRestoreDataError(compared["reason"])
 
@@ -112,7 +111,7 @@ class GtidHistoryComparer:
             if written is None or written < (started := server.query_start_time()):
                 return
             (relayed,) = find_selected_transactions(
-                self._member.api, self._request.channel, TransactionSelection(gtids=last), SelectionSummary()
+                self.member.api, self.options.channel, TransactionSelection(gtids=last), SelectionSummary()
             )
         except AdminApiError:
             raise

@@ -3,16 +3,14 @@
 import math
 import re
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import closing
 from functools import partial
 from typing import Final
 
 from kingbus.base.errors import KingbusError
-from kingbus.base.inputs.addresses import Address
-from kingbus.base.security.secrets import Secret
 from kingbus.failover.channel.change import stop_started_threads
-from kingbus.failover.rejoin.errors import RewindCannotRestoreDataError
+from kingbus.failover.rejoin.options import RejoinOptions, RewindCannotRestoreDataError
 from kingbus.failover.shared import relay_users, replica_tls, statements
 from kingbus.failover.shared.channels import (
     ChannelOrigin,
@@ -22,7 +20,6 @@ from kingbus.failover.shared.channels import (
 )
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
-from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.observations import is_temporary_kingbus_channel
 from kingbus.failover.shared.relay import PromotionRelayClient
 from kingbus.failover.shared.upstreams import build_source_lineage, classify_replication_channels
@@ -32,7 +29,7 @@ from kingbus.mysql.servers import attachment
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.replica_status import ReplicaStatus
-from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
+from kingbus.mysql.servers.server import AdminServerConnection
 from kingbus.relay.state.instances import ROLE_REPLICA, DatabaseInstance
 
 REPLICATION_START_WAIT_SECONDS: Final = 60.0
@@ -47,29 +44,14 @@ temporary refusals have the same error number.
 class RelayReplicationSetup:
     """Configures a database server to replicate from the relay, as the last step of `kingbus source rejoin`. All
     methods block.
-
-    `user` is the replication user and password, or None to create a user. `listeners` overrides the addresses at which
-    the server reaches the relay.
     """
 
-    def __init__(
-        self,
-        member: ClusterConnection,
-        request: FailoverRequest,
-        *,
-        account: OperatorAccount,
-        user: tuple[str, Secret] | None,
-        listeners: Sequence[Address],
-        report: Callable[[str], None],
-    ) -> None:
+    def __init__(self, member: ClusterConnection, options: RejoinOptions, report: Callable[[str], None]) -> None:
         self._member = member
-        self._relay = PromotionRelayClient(member, request)
-        self._account = account
-        self._user = user
-        self._listeners = listeners
+        self._options = options
         self._report = report
+        self._relay = PromotionRelayClient(member, options.failover_request)
         self._is_set_up = False
-        self._replaces = False
         self.tls: Mapping[str, str] = {}
         """The TLS options (such as `SSL`) of the replication channel through which the server replicates from the
         relay.
@@ -80,21 +62,20 @@ class RelayReplicationSetup:
         self.keeps_position = False
         self.has_option_files = False
 
-    def start(
-        self, server: AdminServerConnection, entry: DatabaseInstance, *, tls: Mapping[str, str], replaces: bool
-    ) -> None:
+    def start(self, server: AdminServerConnection, entry: DatabaseInstance) -> None:
         """Make `server` replicate from the relay, and wait until replication works. Raises KingbusError.
 
         If the server already has a replication channel to the relay, that channel is only started. So is a channel
-        directly to the source, unless `replaces` is set. Any other channel that delivers the source's transactions is
-        pointed at the relay. A new channel gets the TLS options of `entry`, or else the site's, and `tls` overrides
-        individual options.
+        directly to the source, unless the server is being added. Any other channel that delivers the source's
+        transactions is pointed at the relay. A new channel gets the TLS options of `entry`, or else the site's, and the
+        option `tls` overrides individual ones.
         """
+        tls, replaces = self._options.tls, self._options.adds
         relay, state = self._relay.state(), look(server)
         temporary = [link.name for link in state.links if is_temporary_kingbus_channel(link)]
         server.execute_statements(attachment.remove_channels_statements(state.dialect, temporary))
         history = build_source_lineage(relay, relay.executed)
-        channels = classify_replication_channels(server, state, self._account, history)
+        channels = classify_replication_channels(server, state, self._options.account, history)
         # Ignore stopped replication channels whose origin cannot be determined. A former source often has such
         # leftovers, and they must not keep the guard from making that server a replica.
         counted = [e for e in channels if e.origin is not ChannelOrigin.UNKNOWN or not e.replica_status.is_stopped]
@@ -104,7 +85,7 @@ class RelayReplicationSetup:
             server.execute_statements(
                 attachment.remove_channels_statements(state.dialect, [e.replica_status.name for e in duplicates])
             )
-        self.tls, self._replaces = ({**((kept and kept.replica_status.tls) or entry.tls), **tls}, replaces)
+        self.tls = {**((kept and kept.replica_status.tls) or entry.tls), **tls}
         stays = {ChannelOrigin.RELAY} if replaces else {ChannelOrigin.RELAY, ChannelOrigin.SOURCE}
         self.has_option_files = relay.has_option_files
         points = kept is None or kept.origin not in stays or bool(tls)
@@ -161,8 +142,8 @@ class RelayReplicationSetup:
         """
         now = look(server)
         link = next((each for each in now.links if each.name == name), ReplicaStatus())
-        is_ours = self._replaces or relay_users.is_generated_replica_user(link.user, now.server_id)
-        is_broken = link.receive_error if self._replaces else link.is_login_refused
+        is_ours = self._options.adds or relay_users.is_generated_replica_user(link.user, now.server_id)
+        is_broken = link.receive_error if self._options.adds else link.is_login_refused
         if not link.has_tls_failed and (link.receive_error or link.receives == "Yes"):
             self._tls_deadline = math.inf
         if link.is_refused_for_missing_tls and not self.tls and (is_ours or self._is_set_up):
@@ -199,16 +180,16 @@ class RelayReplicationSetup:
     def _point_channel_at_relay(self, server: AdminServerConnection, name: str) -> None:
         """Point the channel `name` at a node, creating it if need be. An existing one keeps its delay and filters."""
         state, sources = look(server), self._relay.sources
-        dialect = state.dialect
-        nodes = self._listeners or self._relay.rank_listeners_for_replica(state.server_id)
+        dialect, listeners = state.dialect, self._options.relay_listener_addresses
+        nodes = listeners or self._relay.rank_listeners_for_replica(state.server_id)
         self._is_set_up = True
         if not nodes:
             raise KingbusError(
                 "no member listens for replicas, so the server has no address to replicate from",
                 hint="kingbus server start",
             )
-        if self._user is not None:
-            user, password = self._user[0], self._user[1].reveal()
+        if (named := self._options.replica_credentials) is not None:
+            user, password = named[0], named[1].reveal()
         else:
             user, password = self._relay.create_user(
                 relay_users.REPLICA_USER_PREFIX, state.server_id, otherwise=relay_users.USE_EXISTING_USER_HINT
@@ -229,11 +210,11 @@ class RelayReplicationSetup:
                 password=password,
                 channel=name,
                 tls=self.tls,
-                moves=not self._listeners,
+                moves=not listeners,
             )
         )
         self._report(f"attached {server.address} to the relay at {nodes[0]}, as {user}")
-        if len(nodes) > 1 and not (dialect.supports_connection_failover or self._listeners):
+        if len(nodes) > 1 and not (dialect.supports_connection_failover or listeners):
             self._report(
                 f"note: if its kingbus node fails, {server.address} moves to another node only while "
                 "`kingbus source guard` runs; use --listener to attach servers to a load balancer instead"

@@ -13,7 +13,7 @@ from typing import Final
 
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import Address
-from kingbus.failover.rejoin.errors import RewindCannotRestoreDataError
+from kingbus.failover.rejoin.options import RewindCannotRestoreDataError
 from kingbus.failover.rejoin.sets import (
     SharedAndUnreplicatedGtids,
     format_gtid_binlog_state,

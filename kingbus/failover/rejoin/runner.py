@@ -7,9 +7,8 @@ on top of rows that no other server has.
 """
 
 import tempfile
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from contextlib import closing, suppress
-from dataclasses import dataclass, field
 from datetime import datetime
 from http import HTTPStatus
 from pathlib import Path
@@ -18,8 +17,6 @@ from typing import Final
 from kingbus.admin.api.client import AdminApiError
 from kingbus.base.api_types import EditInstance, Rewound
 from kingbus.base.errors import NOTHING_CHANGED, KingbusError
-from kingbus.base.inputs.addresses import Address
-from kingbus.base.security.secrets import Secret
 from kingbus.base.texts import (
     escape_and_truncate,
     format_count_with_noun,
@@ -32,9 +29,10 @@ from kingbus.failover.channel.locks import acquire_rejoin_lock
 from kingbus.failover.fitness import build_possible_row_loss_obstacle
 from kingbus.failover.rejoin import confirmation, own_log, rewind
 from kingbus.failover.rejoin.comparison import GtidHistoryComparer
-from kingbus.failover.rejoin.errors import (
+from kingbus.failover.rejoin.options import (
     ErrantTransactionsError,
     PossiblyConfirmedCommitsError,
+    RejoinOptions,
     ReseedRequiredError,
     RewindCannotRestoreDataError,
     ServerUuidMismatchError,
@@ -44,7 +42,6 @@ from kingbus.failover.rejoin.replication import RelayReplicationSetup
 from kingbus.failover.rejoin.sets import SharedAndUnreplicatedGtids
 from kingbus.failover.shared import events, package_upgrade, rights, roles, sightings, statements
 from kingbus.failover.shared.member import ClusterConnection
-from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.old_source import OldSourceController
 from kingbus.failover.shared.relay import report_omissions
 from kingbus.failover.shared.relay_accounts import grant_reserved_connection
@@ -61,33 +58,6 @@ from kingbus.relay.state.instances import ROLE_REPLICA, ROLE_SEEDING, DatabaseIn
 
 JOURNAL_REQUEST_SECONDS_MAX: Final = 3.0
 _REPORTED_TABLES_MAX: Final = 20
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RejoinOptions:
-    """The options of `kingbus source rejoin`, which makes the server at `address` a replica of the relay.
-
-    If `replica_credentials` is None, a replication user is created on the relay. `relay_listener_addresses` overrides
-    the addresses at which the server reaches the relay. With `undoes_only_unconfirmed`, a commit is not undone if its
-    client may have been told that it succeeded. If `identity` is set, a server with a different UUID is left unchanged.
-    """
-
-    address: str
-    account: OperatorAccount
-    identity: str = ""
-    channel: str = ""
-    undo_unreplicated: bool = False
-    undoes_only_unconfirmed: bool = False
-    undone_changes_save_path: Path = Path()
-    replica_credentials: tuple[str, Secret] | None = None
-    relay_listener_addresses: Sequence[Address] = ()
-    adds: bool = False
-    """Whether the server is being added to the cluster's list of database servers (`kingbus instance add` or
-    `instance seed`). Its UUID then need not match an earlier record of the same address.
-    """
-    has_fresh_copy: bool = False
-    may_promote: bool | None = None
-    tls: Mapping[str, str] = field(default_factory=dict)
 
 
 def fence(
@@ -192,16 +162,8 @@ class FormerSourceRejoiner:
         self._report = report
         self._address = options.address
         self._again = options.account.command("rejoin", options.address)
-        request = FailoverRequest(candidate_address=options.address, channel=options.channel)
-        self._comparison = GtidHistoryComparer(member, request, options.account)
-        self._replication = RelayReplicationSetup(
-            member,
-            request,
-            account=options.account,
-            user=options.replica_credentials,
-            listeners=options.relay_listener_addresses,
-            report=report,
-        )
+        self._comparison = GtidHistoryComparer(member, options)
+        self._replication = RelayReplicationSetup(member, options, report)
         self._old = OldSourceController(options.account.create_server_connection(options.address), report=report)
         self._keeps_own = False
         """Whether the server may keep transactions that the source lacks. That is allowed for a replica that was added
@@ -351,7 +313,7 @@ class FormerSourceRejoiner:
         self.notes += _stop_mariadb_scheduled_events(self._server, before)
         self._disable_scheduled_events(state)
         rewind.clear_global_tx_read_only(self._old)
-        self._replication.start(self._server, entry, tls=self._options.tls, replaces=self._options.adds)
+        self._replication.start(self._server, entry)
         self._check_no_unreplicated_gtids(state)
         self._report(f"{self._address} is a read-only replica")
         if warning := self._replication.tls_warning:

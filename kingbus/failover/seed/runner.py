@@ -19,7 +19,8 @@ from kingbus.base.texts import escape_and_truncate, format_instance_seed_command
 from kingbus.failover.adoption.runner import InstanceAddRun
 from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.readiness.candidate_settings import Disputed, copy_settings
-from kingbus.failover.rejoin.runner import FormerSourceRejoiner, RejoinOptions, fence_and_detach_server
+from kingbus.failover.rejoin.options import RejoinOptions
+from kingbus.failover.rejoin.runner import FormerSourceRejoiner, fence_and_detach_server
 from kingbus.failover.review.runner import compare_with_former_source
 from kingbus.failover.seed import clone, copy_command, prerequisites
 from kingbus.failover.seed.donors import DonorChooser
@@ -28,7 +29,6 @@ from kingbus.failover.shared import package_upgrade, rights, roles
 from kingbus.failover.shared.contents import describe_missing_tables, read_user_table_engines
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
-from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.relay import PromotionRelayClient, get_source_address
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.errors import ServerConnectionLostError, ServerError, ServerRefusedError
@@ -318,8 +318,7 @@ class ServerSeeder:
         """
         if not facts.links or (self._may_erase and len(facts.links) == 1):
             return
-        request = FailoverRequest(candidate_address=self._address, channel=self._options.channel)
-        relay, dialect = PromotionRelayClient(self._member, request).state(), facts.dialect
+        relay, dialect = PromotionRelayClient(self._member, self._options.failover_request).state(), facts.dialect
         for link in facts.links:
             if not (link.is_stopped or channel_connects_to(link, relay.own | relay.upstream)):
                 stop = dialect.stop_replica_statement

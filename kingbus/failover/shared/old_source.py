@@ -4,7 +4,7 @@ import contextlib
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future, wait
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus.base.background import run_in_daemon_thread
@@ -58,40 +58,31 @@ _GLOBAL_LOCK_WAIT_STATES: Final = frozenset(
 )
 
 
+@dataclass(eq=False, repr=False)
 class OldSourceController:
     """Queries the source server that a failover is replacing, and makes it read-only.
 
     The callback `is_heard` tells, within about a second, whether the relay can still reach that server.
     """
 
-    def __init__(
-        self,
-        server: AdminServerConnection,
-        *,
-        uuid: str = "",
-        is_heard: Callable[[], bool] = lambda: False,
-        report: Callable[[str], None],
-    ) -> None:
-        self.address = server.address
+    server: AdminServerConnection
+    """The connection to the source that is being replaced. Do not use the connection between
+    `start_background_state_query` and the next `fetch_server_state`, because a background thread is using it then.
+    """
+    report: Callable[[str], None]
+    uuid: str = ""
+    is_heard: Callable[[], bool] = lambda: False
+
+    def __post_init__(self) -> None:
+        self.address = self.server.address
         self.is_hung = False
         """Set while the server's disk hangs. It counts as lost then, because it cannot even be made read-only."""
-        self._server = server
-        self._uuid = uuid
-        self._is_heard = is_heard
-        self._report = report
         self._is_locked = False
         self._silent: OldSourceState | None = None
         self._asked: Future[OldSourceState] | None = None
         self._holders: dict[int, RowByColumnName] = {}
         """The sessions that may have blocked the last attempt to make the server read-only, by session id."""
         self._retry_at = self._unheard_until = 0.0
-
-    @property
-    def server(self) -> AdminServerConnection:
-        """The connection to the source that is being replaced. Do not use the connection between
-        `start_background_state_query` and the next `fetch_server_state`, because a background thread is using it then.
-        """
-        return self._server
 
     def note_silence(self) -> None:
         """Record that a login has just hung, so that nobody waits for the next one."""
@@ -123,7 +114,7 @@ class OldSourceController:
         self._silent = found if found.reach is OldSourceReachability.LOST else None
         if found.state is not None:
             uuid = found.state.uuid
-            if uuid == candidate or uuid != (self._uuid or uuid):
+            if uuid == candidate or uuid != (self.uuid or uuid):
                 why = f"{self.address} leads to another server now"
                 return OldSourceState(reach=OldSourceReachability.GONE, address=self.address, unreachable_reason=why)
         return found
@@ -134,7 +125,7 @@ class OldSourceController:
         """
         self._is_locked = False
         if self._asked is None:
-            self._server.close()
+            self.server.close()
 
     def _describe_hang(self) -> OldSourceState:
         why = f"the disk of {self.address} hangs"
@@ -153,24 +144,24 @@ class OldSourceController:
         if found.reach is OldSourceReachability.LOST and (is_heard or run_in_daemon_thread(self._ask_relay)).result():
             # This command's query failed, but the relay still reaches the server, so the server is alive. Try once more
             # on a new connection with a longer timeout.
-            self._server = self._server.create_second_connection()
+            self.server = self.server.create_second_connection()
             return self._read_server_state(otherwise=OldSourceReachability.HIDDEN)
         return found
 
     def _ask_relay(self) -> bool:
         if self._silent is not None and time.monotonic() < self._unheard_until:
             return False
-        if not (is_heard := self._is_heard()):
+        if not (is_heard := self.is_heard()):
             self._unheard_until = time.monotonic() + _UNHEARD_VALID_SECONDS
         return is_heard
 
     def _read_server_state(self, *, otherwise: OldSourceReachability) -> OldSourceState:
-        self._is_locked &= self._server.is_connected
+        self._is_locked &= self.server.is_connected
         found = OldSourceState(
             reach=OldSourceReachability.ANSWERS, address=self.address, holds_global_read_lock=self._is_locked
         )
         try:
-            return replace(found, state=look(self._server), has_writers=bool(self._list_global_lock_waiters()))
+            return replace(found, state=look(self.server), has_writers=bool(self._list_global_lock_waiters()))
         except KingbusError as error:
             reach = otherwise if isinstance(error, ServerConnectionLostError) else OldSourceReachability.HIDDEN
             if isinstance(error, ServerRefusedError) and error.is_full:
@@ -200,19 +191,19 @@ class OldSourceController:
             if kills:
                 self._set_read_only_killing_blockers(fencing, state)
             else:
-                self._server.execute_statements(fencing, seconds=FENCE_SECONDS_MAX)
+                self.server.execute_statements(fencing, seconds=FENCE_SECONDS_MAX)
         except ServerRefusedError as error:
             if error.code != ER_LOCK_WAIT_TIMEOUT:
                 raise
             # Making the server read-only timed out part way. Restore the previous settings, so that applications can
             # keep writing until the next attempt.
             if not kills:
-                self._server.execute_statements(
+                self.server.execute_statements(
                     statements.restore_read_only_settings_sql(
-                        look(self._server), SettingsBeforeFence.from_server_facts(state)
+                        look(self.server), SettingsBeforeFence.from_server_facts(state)
                     )
                 )
-            self._holders = {int(row["Id"]): row for row in _list_long_running_sessions(self._server)}
+            self._holders = {int(row["Id"]): row for row in _list_long_running_sessions(self.server)}
             self._retry_at = time.monotonic() + READ_ONLY_RETRY_SECONDS
             return self._describe_blockers()
         self._is_locked = state.dialect.is_mariadb
@@ -223,7 +214,7 @@ class OldSourceController:
         server's new state.
         """
         for _ in range(_READ_ONLY_ATTEMPTS):
-            state = look(self._server)
+            state = look(self.server)
             if "super_read_only" in state.guards:
                 return state
             rights.check(state, rights.SET_READ_ONLY_PRIVILEGES)
@@ -231,8 +222,8 @@ class OldSourceController:
                 if self._list_global_lock_waiters():
                     self.kill_blocked_writers()
                 if "read_only" not in state.guards:
-                    self._report(f"{self.address} is read-only")
-                return look(self._server)
+                    self.report(f"{self.address} is read-only")
+                return look(self.server)
         rights.check(state, rights.KILL_SESSIONS_PRIVILEGES)
         raise PromotionError(why, hint="run SHOW PROCESSLIST on that server to find the sessions that block read_only")
 
@@ -242,12 +233,12 @@ class OldSourceController:
         """
         if self._is_locked:
             self._is_locked = False
-            self._server.ask("UNLOCK TABLES")
+            self.server.ask("UNLOCK TABLES")
 
     def _has_same_blockers(self) -> bool:
         if time.monotonic() >= self._retry_at:
             return False
-        return self._holders.keys() <= {int(row["Id"]) for row in _list_long_running_sessions(self._server)}
+        return self._holders.keys() <= {int(row["Id"]) for row in _list_long_running_sessions(self.server)}
 
     def _describe_blockers(self) -> str:
         rows = list(self._holders.values())
@@ -258,7 +249,7 @@ class OldSourceController:
         return f"read_only is held up at {self.address}: it cannot be switched on while it is blocked by {who}"
 
     def _set_read_only_killing_blockers(self, fencing: list[str], state: DatabaseServerFacts) -> None:
-        server = self._server
+        server = self.server
         own = int(server.ask("SELECT CONNECTION_ID() AS id")[0]["id"])
         with contextlib.closing(self._open_second_connection()) as other:
             fenced = run_in_daemon_thread(lambda: server.execute_statements(fencing, seconds=2 * FENCE_SECONDS_MAX + 1))
@@ -270,25 +261,25 @@ class OldSourceController:
                 # The background thread is still waiting for SET read_only on the current connection, so later
                 # statements need a new connection.
                 if not fenced.done():
-                    self._server = server.create_second_connection()
+                    self.server = server.create_second_connection()
 
     def _open_second_connection(self) -> AdminServerConnection:
         """Open a second connection, raising `max_connections` for a moment if necessary.
 
         A full server reserves only one connection for administrators, and the first connection has taken it.
         """
-        other = self._server.create_second_connection()
+        other = self.server.create_second_connection()
         try:
             other.get_sql_dialect()
         except ServerRefusedError as error:
             if not error.is_full:
                 raise
-            limit = int(self._server.rows("SELECT @@GLOBAL.max_connections")[0][0])
-            self._server.ask(f"SET GLOBAL max_connections = {limit + 1}")
+            limit = int(self.server.rows("SELECT @@GLOBAL.max_connections")[0][0])
+            self.server.ask(f"SET GLOBAL max_connections = {limit + 1}")
             try:
                 other.get_sql_dialect()
             finally:
-                self._server.ask(f"SET GLOBAL max_connections = {limit}")
+                self.server.ask(f"SET GLOBAL max_connections = {limit}")
         return other
 
     def kill_blocked_writers(self) -> None:
@@ -301,14 +292,14 @@ class OldSourceController:
         # read_only already rejects ordinary users' writes, so only their COMMIT can be waiting for the global read
         # lock. Any other waiting statement comes from an administrator.
         if any(not str(row["Info"]).upper().startswith("COMMIT") for row in blocked):
-            self._server.ask("SET GLOBAL tx_read_only = ON")
-        _kill_sessions(self._server, [int(row["Id"]) for row in blocked])
+            self.server.ask("SET GLOBAL tx_read_only = ON")
+        _kill_sessions(self.server, [int(row["Id"]) for row in blocked])
 
     def kill_other_sessions(self) -> None:
         """Kill all other client sessions. Call this only after `force_read_only`, when no session waits for
         semi-sync.
         """
-        _kill_sessions(self._server, [int(row["Id"]) for row in _list_client_sessions(self._server)])
+        _kill_sessions(self.server, [int(row["Id"]) for row in _list_client_sessions(self.server)])
 
     def _kill_blocking_sessions(
         self, other: AdminServerConnection, state: DatabaseServerFacts, fenced: Future[None], own: int
@@ -364,14 +355,14 @@ class OldSourceController:
 
     def _kill_and_report_sessions(self, other: AdminServerConnection, rows: Iterable[RowByColumnName]) -> set[int]:
         if ended := _kill_sessions(other, [int(row["Id"]) for row in rows]):
-            self._report(
+            self.report(
                 f"other sessions block switching on read_only at {self.address}; sessions ended with KILL: {len(ended)}"
             )
         return ended
 
     def _list_global_lock_waiters(self) -> list[RowByColumnName]:
         """List the writers behind the lock. The guards' probes wait too, but write nothing."""
-        rows = _list_client_sessions(self._server) if self._is_locked else []
+        rows = _list_client_sessions(self.server) if self._is_locked else []
         return [row for row in rows if row["State"] in _GLOBAL_LOCK_WAIT_STATES and row["Info"] != MARIADB_LOCK_PROBE]
 
 

@@ -9,7 +9,7 @@ from kingbus.base.texts import quote_shell_words
 from kingbus.failover.placement import generated_user
 from kingbus.failover.placement.move import move_replica
 from kingbus.failover.placement.retire import retire_server
-from kingbus.failover.rejoin.runner import RejoinOptions
+from kingbus.failover.rejoin.options import RejoinOptions
 from kingbus.failover.seed.runner import ServerSeeder
 from kingbus.failover.shared import roles
 from kingbus.failover.shared.relay_accounts import is_admitted

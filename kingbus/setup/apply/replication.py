@@ -20,7 +20,7 @@ from kingbus.base.inputs.units import format_size
 from kingbus.base.texts import quote_sql_identifier
 from kingbus.failover.adoption.runner import InstanceAddRun
 from kingbus.failover.readiness.site_rules import may_set_variables
-from kingbus.failover.rejoin.runner import RejoinOptions
+from kingbus.failover.rejoin.options import RejoinOptions
 from kingbus.failover.semi_sync.on import enable_semi_sync_replication
 from kingbus.failover.shared.unlogged import drop_users
 from kingbus.failover.shared.upstreams import executed_at

@@ -8,7 +8,6 @@ from typing import Final
 from kingbus.base.api_types import FailoverReadinessData, UserData
 from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.placement.move import discards_relay_log
-from kingbus.failover.shared import statements
 from kingbus.failover.shared.relay_users import (
     REPLICA_USER_PREFIX,
     Holder,
@@ -24,6 +23,7 @@ from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.setup.folder.site import SetupError, Site
 from kingbus.setup.install.machine import DISABLE_COMMAND
 from kingbus.setup.running import accounts
+from kingbus.setup.running.checks import require_grantor, require_no_events
 from kingbus.setup.running.nodes import NotYetError
 from kingbus.setup.running.state import ServerState
 
@@ -38,13 +38,7 @@ _PRIVILEGES: Final = PrivilegeRequirement(
 def require_changeable_accounts(site: Site, server: ServerState) -> None:
     facts = server.facts
     needed = {*_PRIVILEGES.privilege_names_for(facts.dialect), *accounts.relay_privileges(facts.dialect)}
-    lacked = sorted(name for name in needed if not facts.grants.has_privilege(name))
-    if lacked := lacked + ([] if server.survey.may_grant else ["GRANT OPTION"]):
-        raise SetupError(
-            f"{facts.grants.account} cannot change the passwords at {facts.address}, because it lacks "
-            + ", ".join(lacked),
-            hint="give --as an administrator who has these privileges on *.*",
-        )
+    require_grantor(server, needed, "change the passwords")
     for account in (site.relay, site.guard):
         if unmet := accounts.find_unmet_policy(account, server.password_policy):
             settings = "; ".join(f"SET GLOBAL {name} = {has}" for name, has in unmet.items())
@@ -57,11 +51,7 @@ def require_changeable_accounts(site: Site, server: ServerState) -> None:
             f"no password can change at {facts.address}, where a session holds {facts.backup_lock}",
             hint="repeat this command after the backup",
         )
-    if statements.is_super_read_only(facts) and facts.runs_events and server.survey.inspection.enabled_events:
-        raise SetupError(
-            f"{facts.address} has enabled events, which could write while super_read_only is lifted for the passwords",
-            hint="run there: SET GLOBAL event_scheduler = OFF",
-        )
+    require_no_events(server, "for the passwords")
 
 
 def require_restartable(facts: DatabaseServerFacts, links: Sequence[ReplicaStatus], purged: GtidSet) -> None:

@@ -1,6 +1,6 @@
 """Refuses a site that could not reach its goal, before anything is changed. No I/O."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from kingbus.base.inputs.addresses import Address
@@ -190,20 +190,26 @@ def require_accounts(site: Site, server: ServerState, cluster: ClusterState, goa
             )
         if found.needs_work:
             needed |= {"CREATE USER", "SELECT", *privileges(facts.dialect)}
-    if not needed:
-        return
+    if needed:
+        require_grantor(server, needed, "create the accounts")
+        require_no_events(server, "to create the accounts")
+
+
+def require_grantor(server: ServerState, needed: Collection[str], task: str) -> None:
+    facts = server.facts
     lacked = sorted(name for name in needed if not facts.grants.has_privilege(name))
     if lacked := lacked + ([] if server.survey.may_grant else ["GRANT OPTION"]):
         raise SetupError(
-            f"{facts.grants.account} cannot create the accounts at {facts.address}, because it "
-            f"lacks {', '.join(lacked)}",
+            f"{facts.grants.account} cannot {task} at {facts.address}, because it lacks {', '.join(lacked)}",
             hint="give --as an administrator who has these privileges on *.*",
         )
-    is_sealed = statements.is_super_read_only(facts)
-    if is_sealed and facts.runs_events and server.survey.inspection.enabled_events:
+
+
+def require_no_events(server: ServerState, purpose: str) -> None:
+    facts = server.facts
+    if statements.is_super_read_only(facts) and facts.runs_events and server.survey.inspection.enabled_events:
         raise SetupError(
-            f"{facts.address} has enabled events, which could write while super_read_only is "
-            "lifted to create the accounts",
+            f"{facts.address} has enabled events, which could write while super_read_only is lifted {purpose}",
             hint="run there: SET GLOBAL event_scheduler = OFF",
         )
 

@@ -11,7 +11,7 @@ from kingbus.cli.common.any_member import ClusterConnection
 from kingbus.failover.guard.failures import FailureReporter
 from kingbus.failover.guard.rule import GuardAction
 from kingbus.failover.guard.steps import GuardStepExecutor
-from kingbus.failover.rejoin.runner import RejoinOptions
+from kingbus.failover.rejoin.options import RejoinOptions
 from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.server import OperatorAccount

@@ -23,7 +23,7 @@ from kingbus.failover.channel.locks import PROMOTION_LOCK_NAME
 from kingbus.failover.guard.runner import Guard, GuardOptions
 from kingbus.failover.guard.takeover import OtherPromoter
 from kingbus.failover.promotion.runner import Promotion, PromotionOptions
-from kingbus.failover.rejoin.runner import RejoinOptions
+from kingbus.failover.rejoin.options import RejoinOptions
 from kingbus.failover.shared.loop import SourceSwitchTimeoutError
 from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.mysql.servers.read_facts import look

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from kingbus.base.security.secrets import Secret
-from kingbus.failover.app_accounts.survey import list_account_warnings
+from kingbus.failover.app_accounts.survey import find_warning
 from kingbus.failover.shared.unlogged import drop_users
 from kingbus.mysql.servers.server import OperatorAccount
 from kingbus.setup.folder.contents import generate_password
@@ -50,7 +50,7 @@ def unlogged(server: MySQLServer, *sql: str) -> None:
 
 
 def warn(primary: MySQLServer, replica: MySQLServer, operator: OperatorAccount = OPERATOR) -> str:
-    return "".join(list_account_warnings(operator, address_of(primary), [address_of(replica)]))
+    return str(find_warning(operator, address_of(primary), address_of(replica)) or "")
 
 
 def run(*words: str, status: int = 0) -> str:

@@ -8,7 +8,7 @@ from kingbus.base.errors import KingbusError
 from kingbus.failover.adoption.checks import TemporaryObstacleError
 from kingbus.failover.adoption.plan import AttachStep, InstanceAddOptions, plan_attachment
 from kingbus.failover.adoption.survey import AttachInspection
-from kingbus.failover.rejoin.errors import ErrantTransactionsError, RewindCannotRestoreDataError
+from kingbus.failover.rejoin.options import ErrantTransactionsError, RewindCannotRestoreDataError
 from kingbus.failover.shared import relay_users
 from kingbus.failover.shared.channels import (
     ChannelOrigin,
