@@ -46,7 +46,7 @@ IN_A_NODE = (
 )
 """What the features run in a node. It imports no procedure or command, as a node never holds an operator's login."""
 APART = {
-    "failover.adoption": ("failover.placement", "failover.seed"),
+    "failover.adoption": ("failover.seed",),
     "failover.promotion": ("failover.guard",),
     "failover.rejoin": tuple(f"failover.{name}" for name in ["placement", "guard", "adoption", "seed"]),
     "failover.seed": ("failover.guard",),

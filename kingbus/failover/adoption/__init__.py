@@ -8,7 +8,6 @@ touched, and a failure leaves it as it was.
 | `survey` | reads the facts about the server, its channels, the source and the relay |
 | `checks` | the reasons to refuse; pure |
 | `plan` | turns the facts into a list of changes; pure |
-| `settings` | the connection options of a channel, before and after the move |
 | `probe` | proves that the server can reach the relay, verify it and log in |
 | `move` | points the channel at the relay, and can point it back |
 | `runner` | the order of the steps |

@@ -12,13 +12,18 @@ from typing import Final
 
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import Address
-from kingbus.failover.adoption import settings
 from kingbus.failover.adoption.checks import sql_thread_lock_wait_error
 from kingbus.failover.adoption.plan import AttachPlan
 from kingbus.failover.adoption.probe import RelayEndpoint
 from kingbus.failover.channel.change import (
+    AUTO_FAILOVER_OPTION,
     STOP_REPLICA_SECONDS_MAX,
+    ChangeSourceOptions,
+    build_rollback_options,
+    change_source_options_for_relay,
     read_channel,
+    read_channel_options,
+    read_channel_password,
     remove_channels,
     restore_threads,
     run_and_restart,
@@ -60,7 +65,7 @@ class ReplicationChannelRepointer:
         self._server = server
         self._dialect = server.get_sql_dialect()
         self._undo = undo
-        self._postponed: settings.ChangeSourceOptions = {}
+        self._postponed: ChangeSourceOptions = {}
 
     def stop_channel(self, link: ReplicaStatus, thread: str = "") -> None:
         """Stop a channel, or only its IO_THREAD or SQL_THREAD. The rollback restores the threads."""
@@ -142,16 +147,16 @@ class ReplicationChannelRepointer:
         """
         server, dialect = self._server, self._dialect
         moves = bool(group_name) and dialect.supports_connection_failover
-        old, halted = settings.read_channel_options(server, name), read_channel(self._server, name)
-        new = settings.change_source_options_for_relay(
+        old, halted = read_channel_options(server, name), read_channel(self._server, name)
+        new = change_source_options_for_relay(
             dialect, old, route.node_address, login, tls=route.tls_settings, moves=moves
         )
-        if halted.applies and settings.AUTO_FAILOVER_OPTION in new:
-            self._postponed = {each: new.pop(each) for each in (settings.AUTO_FAILOVER_OPTION, "RETRY_COUNT")}
+        if halted.applies and AUTO_FAILOVER_OPTION in new:
+            self._postponed = {each: new.pop(each) for each in (AUTO_FAILOVER_OPTION, "RETRY_COUNT")}
             # Make the replica keep retrying this one relay node, because its automatic failover to other nodes is
             # switched on only at the end of the command, by `apply_auto_failover_option`.
             new["RETRY_COUNT"] = "86400"
-        password = settings.read_channel_password(server, name) if old and login else None
+        password = read_channel_password(server, name) if old and login else None
         if moves:
             self._replace_async_failover_sources(halted, route, group_name)
         server.ask(attachment.change_source_statement(dialect, name, new), seconds=STOP_REPLICA_SECONDS_MAX)
@@ -160,7 +165,7 @@ class ReplicationChannelRepointer:
         elif login and password is None:
             self.is_final = True
         else:
-            back = settings.build_rollback_options(dialect, old, new, halted.executed_until)
+            back = build_rollback_options(dialect, old, new, halted.executed_until)
             self._undo.callback(
                 self._restore_previous_source, halted, back | ({"PASSWORD": password} if password else {})
             )
@@ -181,7 +186,7 @@ class ReplicationChannelRepointer:
         run_and_restart(self._server, [stop, change], statements.start_channel_statement(dialect, name))
         return True
 
-    def _restore_previous_source(self, halted: ReplicaStatus, options: settings.ChangeSourceOptions) -> None:
+    def _restore_previous_source(self, halted: ReplicaStatus, options: ChangeSourceOptions) -> None:
         dialect, name = self._dialect, halted.name
         keeps_applier = halted.applies and halted.is_by_gtid
         self._execute_channel_statement(dialect.stop_replica_statement, name, "IO_THREAD" if keeps_applier else "")

@@ -15,7 +15,7 @@ from typing import Final
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.security.secrets import Secret
-from kingbus.failover.adoption import settings
+from kingbus.failover.channel import change
 from kingbus.failover.channel.change import STOP_REPLICA_SECONDS_MAX, pause_semi_sync_io_threads, remove_channels
 from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.shared import relay_users, replica_tls
@@ -184,8 +184,8 @@ class RelayLoginTest:
         if facts.has_one_channel and link is not None:
             return self._try_login_on_only_channel(server, facts, link, route, login)
         dialect, name = facts.dialect, "" if facts.has_one_channel else PROBE_CHANNEL
-        old = settings.read_channel_options(server, link.name) if link else {}
-        options = old | settings.change_source_options_for_relay(
+        old = change.read_channel_options(server, link.name) if link else {}
+        options = old | change.change_source_options_for_relay(
             dialect, old, route.node_address, login, tls=route.tls_settings, moves=False
         )
         options |= {"USE_GTID": "no"} if dialect.is_mariadb else {"AUTO_POSITION": "0"}
@@ -213,8 +213,8 @@ class RelayLoginTest:
         The credentials are passed to START SLAVE, which does not store them, so the channel keeps its own password.
         """
         dialect = facts.dialect
-        old = settings.read_channel_options(server, "")
-        new = settings.change_source_options_for_relay(
+        old = change.read_channel_options(server, "")
+        new = change.change_source_options_for_relay(
             dialect, old, route.node_address, None, tls=route.tls_settings, moves=False
         )
         new.pop("AUTO_POSITION", None)
@@ -231,7 +231,7 @@ class RelayLoginTest:
                 return self._wait_for_login_result(server, facts, "")
             finally:
                 server.ask(stop, seconds=STOP_REPLICA_SECONDS_MAX)
-                server.ask(dialect.change_source(settings.build_rollback_options(dialect, old, new, position)))
+                server.ask(dialect.change_source(change.build_rollback_options(dialect, old, new, position)))
         finally:
             if link.receives != "No":
                 server.ask(start)

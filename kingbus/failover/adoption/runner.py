@@ -34,12 +34,12 @@ from kingbus.failover.rejoin.runner import (
 )
 from kingbus.failover.shared import contents, events, relay_users, rights, roles, statements
 from kingbus.failover.shared.channels import ChannelOrigin, identify_connected_server
-from kingbus.failover.shared.login_survey import has_borrowed_login
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.observations import SettingsBeforeFence, is_temporary_kingbus_channel
 from kingbus.failover.shared.relay import PromotionRelayClient, report_omissions
 from kingbus.failover.shared.relay_accounts import grant_reserved_connection
+from kingbus.failover.shared.roles import has_borrowed_login
 from kingbus.failover.shared.setup_site import UnguardedSiteNote
 from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition
 from kingbus.mysql.servers.errors import ER_LOCK_WAIT_TIMEOUT, ServerError, ServerRefusedError

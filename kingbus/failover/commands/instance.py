@@ -141,7 +141,7 @@ def remove(
 
     If the server is down, the user that was generated for it at the relay is dropped too.
     """
-    from kingbus.failover.placement.generated_user import drop_user_if_down
+    from kingbus.failover.placement.retire import drop_user_if_down
 
     server = spell_as_recorded(server, admin, token_file, channel)
     notes: list[str] = []
@@ -180,7 +180,7 @@ def add(
     server keeps working as before.
     """
     from kingbus.failover.adoption.runner import InstanceAddRun
-    from kingbus.failover.readiness.notes import promotion_warnings_of_server
+    from kingbus.failover.readiness.candidates import promotion_warnings_of_server
     from kingbus.failover.review.runner import compare_with_former_source
 
     server = spell_as_recorded(server, admin, token_file, channel)

@@ -136,7 +136,7 @@ def semi_sync(
     When semi-sync is switched off, clients whose commits are waiting for an acknowledgement get an error instead of a
     confirmation.
     """
-    from kingbus.failover.readiness.notes import promotion_warnings_of_all_candidates
+    from kingbus.failover.readiness.candidates import promotion_warnings_of_all_candidates
     from kingbus.failover.semi_sync.off import disable_semi_sync_replication
     from kingbus.failover.semi_sync.on import enable_semi_sync_replication
 

@@ -9,7 +9,7 @@
 | `start_watch` | reads how this machine's servers would start and stop, and their free space |
 | `takeover` | waits for a silent source beside the nodes, and a bounded time for somebody else's promotion |
 | `setbacks` | the candidates' known trouble, and how long to wait for one; pure |
-| `witness`, `testimony_file` | whether semi-sync can have been off while the relay was down |
+| `witness` | whether semi-sync can have been off while the relay was down |
 | `watcher` | looks at one server in a thread of its own; estimates its backlog, and repeats a refused login |
 | `glance` | reads only what changes often, between the looks at a healthy server |
 | `comparer` | compares candidates with the source, and a new source with what the applications had, in a thread |

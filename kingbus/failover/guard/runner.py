@@ -34,9 +34,8 @@ from kingbus.failover.guard.setbacks import RETRY_SECONDS, Setbacks, find_troubl
 from kingbus.failover.guard.start_watch import VOLUME_CHECK_SECONDS, StartWatch, explain_lack_of_space
 from kingbus.failover.guard.steps import GuardStepExecutor, is_server_recorded
 from kingbus.failover.guard.takeover import OtherPromoter, may_interrupt_promoter
-from kingbus.failover.guard.testimony_file import SemiSyncEvidenceFile
 from kingbus.failover.guard.watcher import POLL_INTERVAL_SECONDS, ServerWatcher
-from kingbus.failover.guard.witness import CommitSafety
+from kingbus.failover.guard.witness import CommitSafety, SemiSyncEvidenceFile
 from kingbus.failover.promotion.call_off import call_off
 from kingbus.failover.promotion.runner import GuardFindings, Promotion, PromotionOptions
 from kingbus.failover.rejoin.options import RejoinOptions

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from kingbus.base.api_types import GuardViewData
-from kingbus.failover.promotion.progress import STALL_SECONDS_MAX
+from kingbus.failover.promotion.watchdog import STALL_SECONDS_MAX
 from kingbus.relay.source.choice.ranking import READY_BACKLOG_SECONDS_MAX, PromotionAssessment
 from kingbus.relay.state.promotion import (
     PROMOTION_BEGUN,

@@ -14,8 +14,7 @@ from kingbus.base.background import run_in_daemon_thread
 from kingbus.base.delay import awake
 from kingbus.base.errors import KingbusError
 from kingbus.failover.channel.locks import PROMOTION_LOCK_NAME, disconnect, find_lock_holder
-from kingbus.failover.promotion.progress import WRITE_PAUSE_SECONDS_MAX
-from kingbus.failover.promotion.watchdog import seconds_for_name_servers
+from kingbus.failover.promotion.watchdog import WRITE_PAUSE_SECONDS_MAX, seconds_for_name_servers
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.old_source import LOGIN_TIMEOUT_SECONDS, QUICK_RESPONSE_SECONDS

@@ -28,8 +28,7 @@ from kingbus.failover.guard.glance import DUMP_VARIABLES, Glancer
 from kingbus.failover.guard.rule import Login, is_login_outdated
 from kingbus.failover.guard.start_watch import read_own_data_directory
 from kingbus.failover.guard.steps import GuardStepExecutor, is_server_recorded
-from kingbus.failover.guard.testimony_file import SemiSyncEvidenceFile
-from kingbus.failover.guard.witness import SemiSyncEvidence
+from kingbus.failover.guard.witness import SemiSyncEvidence, SemiSyncEvidenceFile
 from kingbus.failover.shared import exit_notice, sightings
 from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.observations import RelayState

@@ -3,6 +3,5 @@
 | module | contains |
 |---|---|
 | `move` | plans the moves that spread the replicas over the nodes, and points one replica at another node |
-| `retire` | takes a database server out of the site |
-| `generated_user` | drops the relay's user of a removed server, and gives a copy its own |
+| `retire` | takes a database server out of the site, drops its user at the relay, and gives a copy its own |
 """

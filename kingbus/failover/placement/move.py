@@ -9,7 +9,7 @@ from kingbus.base.api_types import ReplicaSourcesData
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import format_instance_add_command
-from kingbus.failover.adoption import settings
+from kingbus.failover.channel import change
 from kingbus.failover.channel.change import change_channel, read_channel
 from kingbus.failover.channel.locks import exclusive
 from kingbus.failover.fitness import channel_connects_to
@@ -126,7 +126,7 @@ def repoint(
     """Point a channel at `node`, and start the threads that run in `link`. The caller holds the locks."""
     if obstacle := find_move_obstacle(facts, link, GtidSet.parse(sources["purged_gtid_set"])):
         raise KingbusError(f"{server.address} cannot move to another node now: {obstacle}")
-    old = settings.read_channel_options(server, link.name)
+    old = change.read_channel_options(server, link.name)
     options = {"HOST": quoted(node.host), "PORT": str(node.port)}
     if float(old.get("HEARTBEAT_PERIOD", 0)):
         options["HEARTBEAT_PERIOD"] = old["HEARTBEAT_PERIOD"]  # A change of host would reset it.

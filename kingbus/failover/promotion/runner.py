@@ -18,7 +18,7 @@ from kingbus.base.texts import format_instance_add_command
 from kingbus.failover.channel import change
 from kingbus.failover.channel.locks import PROMOTION_LOCK_NAME
 from kingbus.failover.fitness import channel_connects_to
-from kingbus.failover.promotion import column_check, notes, scheduled_events, steps
+from kingbus.failover.promotion import column_check, notes, steps
 from kingbus.failover.promotion.call_off import FailedPromotion
 from kingbus.failover.promotion.candidate import CandidateReader, count_changed_rows, predict_facts, rotate_large_binlog
 from kingbus.failover.promotion.checks import require_known_safety
@@ -34,19 +34,23 @@ from kingbus.failover.promotion.observations import (
     may_have_lacked_semi_sync,
     semi_sync_settings_for_candidate,
 )
-from kingbus.failover.promotion.progress import (
+from kingbus.failover.promotion.settings import (
+    SettingsHandover,
+    list_events_meant_to_run,
+    start_at_new_source,
+    stop_at_old_sources,
+    warn_of_unmoved_events,
+)
+from kingbus.failover.promotion.steps import PromotionStep
+from kingbus.failover.promotion.watchdog import (
     STALL_SECONDS_MAX,
     WRITE_PAUSE_SECONDS_MAX,
     ApplyRate,
-    StallClock,
-    WritePause,
-)
-from kingbus.failover.promotion.settings import SettingsHandover
-from kingbus.failover.promotion.steps import PromotionStep
-from kingbus.failover.promotion.watchdog import (
     HalfPromotedSource,
     OverdueError,
+    StallClock,
     WatchedConnection,
+    WritePause,
     seconds_for_name_servers,
     wait_unless_overdue,
 )
@@ -904,15 +908,15 @@ class Promotion:
         schedule = self._record.event_scheduler_state
         failures = []
         if schedule is not None and schedule.events:
-            failures = scheduled_events.start_at_new_source(self._new, observed.new, schedule, self._report)
+            failures = start_at_new_source(self._new, observed.new, schedule, self._report)
             self.notes += failures
         is_new = self._record.state != PROMOTION_DONE
         self._mark_promotion_irreversible()
         self._set_promotion_state(PROMOTION_DONE)
         self._relay.record_source_start_time(observed.relay, observed.new)
         if schedule is None and is_new:
-            self.notes += scheduled_events.warn_of_unmoved_events(self._new, observed.new)
-        self.notes += scheduled_events.stop_at_old_sources(self._olds, self._record, observed)
+            self.notes += warn_of_unmoved_events(self._new, observed.new)
+        self.notes += stop_at_old_sources(self._olds, self._record, observed)
         if user := self._relay.drop_replication_user(relay_users.PROMOTION_USER_PREFIX, observed.new.server_id):
             self._report(f"dropped the relay's user {user}")
         channel = self._options.failover_request.channel
@@ -926,7 +930,7 @@ class Promotion:
         assert self._record is not None, "it begins before the first step"
         options, schedule = self._options, self._record.event_scheduler_state
         try:
-            idle = scheduled_events.list_events_meant_to_run(self._new, observed.new, schedule) if checks_events else []
+            idle = list_events_meant_to_run(self._new, observed.new, schedule) if checks_events else []
             if options.by_guard and not (idle or self._settings.lent):
                 return
             review = SourceReview(

@@ -1,6 +1,10 @@
-"""Gives a candidate the settings with which the applications have stored their values, before it takes writes."""
+"""Hands the old source's settings and scheduled events over to the candidate.
 
-from collections.abc import Callable, Sequence
+It gets the settings with which the applications have stored their values before it takes writes. The events move at the
+end of a promotion, and each function for them returns notes for the operator.
+"""
+
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import replace
 from typing import Final
@@ -9,9 +13,10 @@ from kingbus.base.errors import KingbusError, UnacceptedRiskError
 from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.promotion.observations import PromotionObservations
 from kingbus.failover.review.runner import choose_handed_values, fetch_review_record
+from kingbus.failover.shared import events, statements
 from kingbus.failover.shared.member import ClusterConnection
-from kingbus.failover.shared.observations import PromotionError
-from kingbus.failover.shared.old_source import LOGIN_TIMEOUT_SECONDS, kill_sessions_of_applications
+from kingbus.failover.shared.observations import EventSchedulerState, PromotionError, PromotionRecord
+from kingbus.failover.shared.old_source import LOGIN_TIMEOUT_SECONDS, OldSourceController, kill_sessions_of_applications
 from kingbus.mysql.servers.behaviour.differences import (
     HIDDEN_PREFIX,
     Difference,
@@ -22,6 +27,7 @@ from kingbus.mysql.servers.behaviour.differences import (
 from kingbus.mysql.servers.behaviour.handover import describe_obstacles, list_lapsed, plan_handover
 from kingbus.mysql.servers.behaviour.reading import Behaviour, read_values
 from kingbus.mysql.servers.errors import ServerRefusedError
+from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
 from kingbus.relay.state.promotion import PROMOTION_DONE, PROMOTION_SOURCE_SWITCHED
 
@@ -156,3 +162,64 @@ def restore_lent_settings(
     if lapsed:
         kill_sessions_of_applications(server, spared)
     return list(lapsed)
+
+
+def start_at_new_source(
+    server: AdminServerConnection,
+    new: DatabaseServerFacts,
+    schedule: EventSchedulerState,
+    report: Callable[[str], None],
+) -> list[str]:
+    """Enable the events that ran at the old source."""
+    found = list(events.enable_scheduled_events(server, new, schedule))
+    if not (schedule.is_scheduler_on or new.runs_events):
+        found.append(
+            "no scheduled event runs, because the event scheduler is off, as it was at the old source. To "
+            f"start it, run at {new.address}: {statements.set_event_scheduler_statement('ON')}"
+        )
+    elif not found:
+        report(f"scheduled events run at {new.address}: {events.format_event_names(schedule.events)}")
+    return found
+
+
+def warn_of_unmoved_events(server: AdminServerConnection, new: DatabaseServerFacts) -> list[str]:
+    """Name the events that stay disabled, because nobody has recorded which ones ran."""
+    if not new.grants.has_privilege("EVENT"):
+        return [
+            (
+                "scheduled events, if there are any, were not moved to the new source: the MySQL user lacks EVENT, "
+                "the privilege to see them"
+            )
+        ]
+    if not (found := events.list_replicated_events(server)):
+        return []
+    unknown = (
+        "only the old source knows which scheduled events "
+        f"ran, so these stay disabled: {events.format_event_names([e.name for e in found])}"
+    )
+    return [f"{unknown}. To enable them, {events.advise_on_enabling_events(found, new)}"]
+
+
+def list_events_meant_to_run(
+    server: AdminServerConnection, new: DatabaseServerFacts, schedule: EventSchedulerState | None
+) -> list[str]:
+    """Name the events that ran at the old source, or all replicated ones if that is unknown."""
+    if schedule is not None:
+        return list(map(str, schedule.events)) if schedule.is_scheduler_on else []
+    return (
+        [str(each.name) for each in events.list_replicated_events(server)] if new.grants.has_privilege("EVENT") else []
+    )
+
+
+def stop_at_old_sources(
+    olds: Mapping[str, OldSourceController], record: PromotionRecord, observed: PromotionObservations
+) -> list[str]:
+    """Stop the events at each MariaDB that the promotion has made read-only."""
+    found: list[str] = []
+    before = {each.address: each.were_on for each in record.fenced}
+    for old in (observed.old, *observed.upstreams):
+        if old.state is not None and old.state.dialect.is_mariadb and old.address in before:
+            source, was_on = olds[old.address], "event_scheduler" in before[old.address]
+            source.release_global_read_lock()
+            found += events.stop_events_at_old_source(source.server, old.state, was_on=was_on)
+    return found

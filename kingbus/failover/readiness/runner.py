@@ -15,9 +15,9 @@ from kingbus.base.api_types import InstanceData
 from kingbus.base.errors import KingbusError
 from kingbus.failover.app_accounts.survey import find_warning
 from kingbus.failover.readiness import server_rules, site_rules
-from kingbus.failover.readiness.candidate_settings import Disputed, find_settings_warning
+from kingbus.failover.readiness.candidates import Disputed, find_settings_warning
 from kingbus.failover.readiness.inspection import inspect_server
-from kingbus.failover.readiness.remedies import ServerFixes, collect_server_fixes, split_off_unknown
+from kingbus.failover.readiness.server_rules import ServerFixes, collect_server_fixes, split_off_unknown
 from kingbus.failover.readiness.shortfalls import (
     CheckedFeature,
     FeatureVerdict,

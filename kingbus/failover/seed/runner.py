@@ -18,13 +18,13 @@ from kingbus.base.inputs.addresses import Address
 from kingbus.base.texts import escape_and_truncate, format_instance_seed_command, format_instance_verify_command
 from kingbus.failover.adoption.runner import InstanceAddRun
 from kingbus.failover.fitness import channel_connects_to
-from kingbus.failover.readiness.candidate_settings import Disputed, copy_settings
+from kingbus.failover.readiness.candidates import Disputed, copy_settings
 from kingbus.failover.rejoin.options import RejoinOptions
 from kingbus.failover.rejoin.runner import FormerSourceRejoiner, fence_and_detach_server
 from kingbus.failover.review.runner import compare_with_former_source
-from kingbus.failover.seed import clone, copy_command, prerequisites
+from kingbus.failover.seed import clone, copy_command
+from kingbus.failover.seed.clone import CloneDryRun
 from kingbus.failover.seed.donors import DonorChooser
-from kingbus.failover.seed.prerequisites import CloneDryRun
 from kingbus.failover.shared import package_upgrade, rights, roles
 from kingbus.failover.shared.contents import describe_missing_tables, read_user_table_engines
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
@@ -204,7 +204,7 @@ class ServerSeeder:
         self, facts: DatabaseServerFacts, donor: AdminServerConnection, found: DatabaseServerFacts
     ) -> None:
         self._check_donor_privileges(donor, found)
-        prerequisites.check_clone_prerequisites(self._server, facts, donor, found)
+        clone.check_clone_prerequisites(self._server, facts, donor, found)
 
     def _has_finished_earlier_clone(self, entry: DatabaseInstance, facts: DatabaseServerFacts) -> bool:
         """Tell whether an interrupted run has left a whole CLONE that can still replicate from the relay."""

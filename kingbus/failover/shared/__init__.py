@@ -13,8 +13,8 @@
 | `package_upgrade` | recognizes a run of `mariadb-upgrade` |
 | `member`, `loop` | the member that a procedure asks; waits with a time limit |
 | `relay`, `next_source`, `sightings` | the admin API requests; `relay` also counts replicas by node |
-| `roles` | reads the record for the servers that may become replicas |
-| `relay_users`, `login_survey` | name the relay's generated users, and decide whose they are; read what that takes |
+| `roles` | reads the record for the servers that may become replicas, and their logins at the relay |
+| `relay_users` | names the relay's generated users, and decides whose they are |
 | `replica_tls` | chooses a new channel's TLS settings |
 | `setup_site` | recognizes a site that `kingbus setup` has built |
 """

@@ -6,5 +6,5 @@ from key ranges to rows and columns, and waits for statements that draw from a s
 once they have caught up, and `evidence` decides from repeated reads whether a value really differs. `queries` builds
 the checksum SQL, and `definitions` reads columns and indexes.
 
-`objects` compares all that is not rows, as `catalog`, `accounts` and `table_rules` read it.
+`comparison` also compares all that is not rows, as `catalog`, `accounts` and `table_rules` read it.
 """

@@ -6,9 +6,8 @@ from functools import partial
 
 from kingbus.base.errors import KingbusError
 from kingbus.base.texts import quote_shell_words
-from kingbus.failover.placement import generated_user
 from kingbus.failover.placement.move import move_replica
-from kingbus.failover.placement.retire import retire_server
+from kingbus.failover.placement.retire import drop_user, give_own_login, retire_server
 from kingbus.failover.rejoin.options import RejoinOptions
 from kingbus.failover.seed.runner import ServerSeeder
 from kingbus.failover.shared import roles
@@ -70,14 +69,14 @@ def retire_node(context: Context, name: str) -> None:
 
 def give_login(context: Context, address: str) -> None:
     def turn() -> None:
-        user = generated_user.give_own_login(context.nodes, context.operator, address)
+        user = give_own_login(context.nodes, context.operator, address)
         context.report(f"{address} now logs in as {user}")
 
     context.wait(turn)
 
 
-def drop_user(context: Context, name: str) -> None:
-    _request(context, partial(generated_user.drop_user, context.nodes.api, name))
+def drop_relay_user(context: Context, name: str) -> None:
+    _request(context, partial(drop_user, context.nodes.api, name))
     context.report(f"dropped the relay's user {name}")
 
 

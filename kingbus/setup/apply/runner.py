@@ -11,7 +11,7 @@ from typing import Final
 
 from kingbus.base.errors import KingbusError
 from kingbus.base.problems import ProblemCode
-from kingbus.failover.readiness.candidate_settings import Disputed, list_candidate_warnings
+from kingbus.failover.readiness.candidates import Disputed, list_candidate_warnings
 from kingbus.failover.readiness.runner import assess_channel_readiness
 from kingbus.failover.readiness.shortfalls import CheckedFeature, select_blocking_requirements
 from kingbus.relay.state.failover_obstacles import FailoverObstacleKind, read_obstacle
@@ -21,8 +21,7 @@ from kingbus.setup.apply.plan import Plan, Trial, make_plan, make_relay_plan
 from kingbus.setup.apply.rehearsal import Rehearsal
 from kingbus.setup.folder.folder import Folder
 from kingbus.setup.folder.site import Changes, SetupError
-from kingbus.setup.renewal.relay_only import RelayOnlyRenewal
-from kingbus.setup.renewal.runner import Renewal
+from kingbus.setup.renewal.runner import RelayOnlyRenewal, Renewal
 from kingbus.setup.running import checks
 from kingbus.setup.running.nodes import changing_nothing, read_patiently
 from kingbus.setup.running.state import read_cluster, read_site
@@ -157,7 +156,7 @@ PERFORM: Final[Mapping[Action, Performer]] = {
     Action.DEMOTE: _each(machines.demote),
     Action.RETIRE_NODE: _each(machines.retire_node),
     Action.OWN_LOGIN: _each(machines.give_login),
-    Action.DROP_USER: _each(machines.drop_user),
+    Action.DROP_USER: _each(machines.drop_relay_user),
     Action.SEED: _seed,
     Action.RELAY_ACCOUNT: _each(replication.create_relay_account),
     Action.SNAPSHOT_ACCOUNT: _each(replication.create_snapshot_account),

@@ -1,14 +1,19 @@
-"""Holds the contents of a site's folder, and derives its bundles and HAProxy's file from the site."""
+"""Holds the contents of a site's folder, and derives its bundles and HAProxy's file from the site.
+
+A renewal puts new secrets into the folder, and later drops the former ones.
+"""
 
 import io
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final, Self
+from typing import Any, Final, Self
 
+from kingbus.base.security.authority import TrustedAuthorities, drop_former_authorities, trusted_authorities_pem
 from kingbus.base.security.secrets import ClusterKeyring, SecretError
 from kingbus.setup.folder import contents, folder_files, templates
 from kingbus.setup.folder.bundle import Bundle
+from kingbus.setup.folder.contents import generate_password
 from kingbus.setup.folder.site import (
     CA_FILE,
     KEY_FILE,
@@ -24,6 +29,8 @@ from kingbus.setup.folder.site import (
 
 PREVIOUS_PROXY_FILE: Final = f"{PROXY_FILE}.previous"
 """Keeps what the operator may have edited."""
+
+_ACCOUNTS: Final = ("relay", "guard", "admin", "guard_admin")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -121,3 +128,30 @@ def parse_keys(text: str, *, what: str) -> ClusterKeyring:
 
 def _encode(content: str | Bundle | None) -> bytes:
     return content.pack() if isinstance(content, Bundle) else (content or "").encode()
+
+
+def begin_renewal(folder: Folder, key_in_use: str = "") -> Folder:
+    """Generate all secrets anew, and keep each earlier one that may be in use.
+
+    The cluster's present key, whose id is `key_in_use`, comes second, because a blank node joins with that one.
+    """
+    site, key = folder.site, ClusterKeyring.generate_random_key()
+    former = [(name, getattr(site, name)) for name in _ACCOUNTS]
+    new: dict[str, Any] = {name: replace(account, password=generate_password()) for name, account in former}
+    revision = next_revision(site.secrets_revision, *(each.secrets_revision for each in folder.bundles.values()))
+    return replace(
+        folder,
+        site=replace(site, former=(*site.former, *former), secrets_revision=revision, **new),
+        keys=(folder.keys.with_current_key(key_in_use) or folder.keys).with_new_encryption_key(key),
+        ca=trusted_authorities_pem(key, 1) + folder.ca,
+    )
+
+
+def finish_renewal(folder: Folder) -> Folder:
+    """Drop what the site no longer accepts.
+
+    A machine keeps its former keys for its encrypted log. A new one needs none, not even to replay an old log.
+    """
+    key = replace(folder.keys, decrypt_only_keys=())
+    ca = drop_former_authorities(folder.ca, TrustedAuthorities(secret=key).authority.fingerprint)
+    return replace(folder, site=replace(folder.site, former=()), keys=key, ca=ca or trusted_authorities_pem(key, 1))

@@ -1,4 +1,5 @@
-"""Describes a site: its kind, its servers, its nodes, and the accounts that were generated for it.
+"""Describes a site: its kind, its servers, its nodes, and the accounts that were generated for it. Also chooses the
+nodes' machines.
 
 `setup prepare` saves the description in a private folder, `setup update` renews it, and `setup apply` loads it. It does
 not say which server is the primary, because a failover changes that.
@@ -7,17 +8,20 @@ not say which server is the primary, because a failover changes that.
 what is listed there. So a machine that was withdrawn by another command stays away, whatever else a folder says.
 """
 
+import itertools
 import json
 import re
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final, Self
 
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import Address, is_wildcard
+from kingbus.base.membership.member import MEMBER_NAME_LENGTH_MAX
 from kingbus.base.security.secrets import Secret
+from kingbus.base.texts import format_count_with_noun
 from kingbus.cluster.storage import layout
 
 DEFAULT_FOLDER: Final = Path("site")
@@ -269,3 +273,44 @@ def _text(data: Any, key: str) -> str:
     if not isinstance(value, str) or not value:
         raise ValueError(key)
     return value
+
+
+def place_nodes(servers: Sequence[Address], primary: Address, hosts: Sequence[str]) -> tuple[Node, ...]:
+    """Put nodes on `hosts`, or else on three of the servers' machines. Raises SetupError."""
+    if not hosts:
+        machines = {each.host.lower(): each.host for each in servers}
+        if len(machines) < 3:
+            raise SetupError(
+                f"the servers are on {format_count_with_noun(len(machines), 'machine')}, but the "
+                "nodes need three to survive the loss of one",
+                hint="name three machines, which may include these: --nodes HOST,HOST,HOST",
+            )
+        if len(machines) > 3:
+            # A failover is faster if it does not have to wait for an election too.
+            del machines[primary.host.lower()]
+        hosts = list(machines.values())[:3]
+    nodes: list[Node] = []
+    for host in hosts:
+        nodes.append(name_node(host, [each.name for each in nodes]))
+    check_places(servers, nodes, hint="name other machines with --nodes")
+    return tuple(nodes)
+
+
+def name_node(host: str, taken: Collection[str]) -> Node:
+    """Name a node after its host, if that can be a member's name."""
+    names = itertools.chain([host], (f"kingbus-{number}" for number in itertools.count(len(taken) + 1)))
+    return Node(name=next(e for e in names if len(e) <= MEMBER_NAME_LENGTH_MAX and e not in taken), host=host)
+
+
+def check_places(servers: Sequence[Address], nodes: Sequence[Node], *, hint: str) -> None:
+    """Raise SetupError unless all can reach each other, and have their ports. `hint` is for the latter."""
+    places = [*servers, *(node.peer for node in nodes)]
+    local = [each.host for each in places if each.is_loopback]
+    if local and len(local) < len(places):
+        raise SetupError(
+            f"the other machines cannot reach {local[0]}",
+            hint="name each server and node as the other machines know it",
+        )
+    for node in nodes:
+        for taken in {node.peer, node.admin, node.metrics, node.listener}.intersection(servers):
+            raise SetupError(f"the server {taken} has a port that a node needs", hint=hint)

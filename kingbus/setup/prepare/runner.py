@@ -17,13 +17,13 @@ from kingbus.base.inputs.archive_locations import DIRECTORY, S3
 from kingbus.base.security.authority import TrustedAuthorities
 from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.daemon.config import loading
-from kingbus.failover.readiness.candidate_settings import list_candidate_warnings
+from kingbus.failover.readiness.candidates import list_candidate_warnings
 from kingbus.failover.shared.setup_site import RELAY_USER
 from kingbus.mysql.servers.server import OperatorAccount
 from kingbus.mysql.servers.server_info import GTID_MODE
-from kingbus.setup.folder import bundle, contents, folder_files, sizing, templates
+from kingbus.setup.folder import bundle, contents, folder_files, templates
 from kingbus.setup.folder.contents import Archive
-from kingbus.setup.folder.site import CA_FILE, KEY_FILE, SITE_FILE, TARGET_CA_FILE, Kind, SetupError, Site
+from kingbus.setup.folder.site import CA_FILE, KEY_FILE, SITE_FILE, TARGET_CA_FILE, Kind, SetupError, Site, place_nodes
 from kingbus.setup.prepare import relay_rules, server_steps, settings, survey, topology
 from kingbus.setup.prepare.start import choose_reserve, require_start
 
@@ -129,7 +129,7 @@ def _write_site(
         key,
         flavor=primary.facts.dialect.flavor,
         servers=[source] if request.kind.has_one_server else request.servers,
-        nodes=sizing.place_nodes(request.servers, source, request.nodes),
+        nodes=place_nodes(request.servers, source, request.nodes),
         user=account.user,
         target_tls=account.login_policy.tls_mode,
     )

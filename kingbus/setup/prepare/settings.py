@@ -9,8 +9,11 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus.base.texts import escape_to_one_line
-from kingbus.failover.readiness.remedies import ServerFixes, collect_server_fixes
-from kingbus.failover.readiness.server_rules import list_unmet_requirements_before_setup
+from kingbus.failover.readiness.server_rules import (
+    ServerFixes,
+    collect_server_fixes,
+    list_unmet_requirements_before_setup,
+)
 from kingbus.failover.readiness.shortfalls import CheckedFeature, UnmetRequirement
 from kingbus.mysql.servers.behaviour.differences import find_differences
 from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS, build_uninstalled_semi_sync_state

@@ -2,9 +2,8 @@
 
 | module | contains |
 |---|---|
-| `secrets` | the folder's new secrets, and the end of the former ones |
 | `checks` | the reasons to refuse; which users at the relay are a replica's own |
 | `cluster` | the cluster key, and the accounts at the nodes |
 | `passwords` | an account's password and sessions at one server |
-| `runner`, `relay_only` | the order of the steps; those that differ at a relay-only site |
+| `runner` | the order of the steps, and those that differ at a relay-only site |
 """

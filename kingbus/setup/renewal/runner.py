@@ -1,12 +1,15 @@
 """Makes a site accept its folder's new secrets, and no others.
 
-No progress is stored: a repeated run takes every step again, and after each one every client has a login that works.
-A guard has both logins. The relay and the replicas can hold only one. The relay's account briefly has two passwords,
-so that no commit waits for a new connection. Where that is impossible, and for replicas, an interim account stands in.
+No progress is stored: a repeated run takes every step again, and after each one every client has a login that works. A
+guard has both logins. The relay and the replicas can hold only one. The relay's account briefly has two passwords, so
+that no commit waits for a new connection. Where that is impossible, and for replicas, an interim account stands in.
+
+At a relay-only site, the relay's password is replaced with the privileges of a managed server's administrator.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
@@ -33,6 +36,9 @@ from kingbus.setup.folder.folder import Folder
 from kingbus.setup.folder.site import DEFAULT_FOLDER, Account, SetupError
 from kingbus.setup.renewal import checks, passwords
 from kingbus.setup.renewal.cluster import ClusterSecrets
+from kingbus.setup.running import logged_accounts
+from kingbus.setup.running.accounts import AccountState
+from kingbus.setup.running.checks import find_primary, require_logged_accounts
 from kingbus.setup.running.nodes import NotYetError, SiteNodes
 from kingbus.setup.running.state import SiteState
 
@@ -333,3 +339,59 @@ class Renewal:
 
 def _advise_issue(name: str) -> str:
     return f"kingbus ca issue {quote_shell_word(name)} --to {quote_shell_word(f'{name}.new.pem')}"
+
+
+class RelayOnlyRenewal(Renewal):
+    """An interim account stands in while the password changes, so the relay can log in after any interruption."""
+
+    def _list_steps_at_servers(self) -> list[str]:
+        name = self._site.relay.name
+        return [] if self._site.login else [f"replace the password of {name} at the primary, and end its sessions"]
+
+    def _check_servers(self, state: SiteState, _skipped: object) -> None:
+        if self._site.login:
+            return
+        primary = find_primary(self._site, state)
+        require_logged_accounts(self._site, primary)
+        if not primary.facts.grants.has_privilege("PROCESS"):
+            raise SetupError(
+                f"{primary.facts.grants.account} cannot see the relay's sessions at {primary.address}",
+                hint="give --as an administrator who has the privilege PROCESS",
+            )
+
+    def _renew_at_servers(self, state: SiteState) -> None:
+        relay, user, primary = self._site.relay, self._read_relay_user(), find_primary(self._site, state)
+        interim = passwords.generate_interim(relay)
+        if self._site.login:
+            return
+        if user not in {relay.name, interim.name}:
+            self.notes.append(f"the relay pulls as {user}, whose password is not the folder's and stays as it is")
+        with closing(self._operator.create_server_connection(primary.address)) as server:
+            if user == relay.name:
+                logged_accounts.drop(server, interim.name)
+                logged_accounts.create(server, interim, primary.facts, like=relay.name)
+                self._switch_relay(interim)
+            # A server that keeps a history would refuse the password that an interrupted run has set.
+            if not self._is_accepted(server):
+                logged_accounts.set_password(server, relay)
+            self._report(f"replaced the password of {relay.name} at {primary.address}")
+            self._end_old_sessions(server)
+            if user in {relay.name, interim.name}:
+                self._switch_relay(relay)
+            logged_accounts.drop(server, interim.name)
+
+    def _is_accepted(self, server: AdminServerConnection) -> bool:
+        return logged_accounts.examine(server, self._operator, self._site) is AccountState.READY
+
+    def _end_old_sessions(self, server: AdminServerConnection) -> None:
+        """Log in as the account itself, because only its own user may end a session without SUPER."""
+        relay = self._site.relay
+        if not self._is_accepted(server):
+            self.notes.append(f"this machine cannot log in as {relay.name}, so its earlier sessions were not ended")
+            return
+        login = replace(self._operator, user=relay.name, password=relay.password)
+        with closing(login.create_server_connection(server.address)) as own:
+            passwords.end_sessions(own, relay.name)
+
+    def _list_leftovers(self, _state: SiteState) -> Iterator[str]:
+        yield "the users of connectors and replicas keep their passwords; `kingbus user set` changes them"

@@ -12,9 +12,9 @@ from kingbus.base.inputs.addresses import Address
 from kingbus.failover.channel.change import acknowledges
 from kingbus.failover.shared import roles
 from kingbus.failover.shared.contents import read_user_table_engines
-from kingbus.failover.shared.login_survey import find_server_id, list_readers
 from kingbus.failover.shared.relay import get_source_address, is_commit_safety_unrecorded, relay_state
 from kingbus.failover.shared.relay_users import find_generated_users
+from kingbus.failover.shared.roles import find_server_id, list_readers
 from kingbus.failover.shared.upstreams import executed_at
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.errors import ER_ACCESS_DENIED, ServerConnectionLostError, ServerRefusedError

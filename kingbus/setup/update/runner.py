@@ -1,32 +1,42 @@
-"""Reads the running site, checks the wishes against it, and builds the new folder. Nothing is written."""
+"""Reads the running site, checks the wishes against it, and builds the new folder. Nothing is written.
+
+The folder takes over what the operator has changed at the running nodes.
+"""
 
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
+
 from kingbus import __version__
 from kingbus.base.api_types import AtRestData
 from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
-from kingbus.failover.readiness.candidate_settings import Disputed, list_candidate_warnings
+from kingbus.base.security.authority import CA_COMMON_NAME_PREFIX
+from kingbus.daemon.config import parse_text
+from kingbus.failover.readiness.candidates import Disputed, list_candidate_warnings
 from kingbus.failover.readiness.site_rules import is_run_by_provider
 from kingbus.failover.shared.unlogged import read_hosts
 from kingbus.mysql.servers.server import OperatorAccount
 from kingbus.setup.folder import templates
-from kingbus.setup.folder.bundle import NODE_CONFIG, RELAY_ONLY
-from kingbus.setup.folder.folder import Folder
+from kingbus.setup.folder.bundle import NODE_CONFIG, RELAY_ONLY, Bundle
+from kingbus.setup.folder.config_text import format_config, parse_config
+from kingbus.setup.folder.contents import format_reserve
+from kingbus.setup.folder.folder import Folder, begin_renewal, finish_renewal
 from kingbus.setup.folder.site import PROXY_FILE, Changes, Node, SetupError, Site, next_revision
 from kingbus.setup.install.machine import DISABLE_GUARD_COMMAND
 from kingbus.setup.prepare import server_steps, settings
-from kingbus.setup.renewal import secrets
 from kingbus.setup.running import checks, members, proxies, servers
 from kingbus.setup.running.accounts import AccountState
+from kingbus.setup.running.members import Member
 from kingbus.setup.running.nodes import SiteNodes
 from kingbus.setup.running.state import ClusterState, ServerState, SiteState, read_cluster, read_site
 from kingbus.setup.running.steps import Action
-from kingbus.setup.update import option_files, takeover
+from kingbus.setup.update import option_files
 from kingbus.setup.update.recovery import format_fetch_command
 from kingbus.setup.update.wishes import Wishes, call_off_failover, revise
 
@@ -54,7 +64,7 @@ class Updated:
 def settle(folder: Folder) -> Folder:
     """Return the folder as it is once `apply` has carried everything out."""
     settled = replace(folder, site=replace(folder.site, changes=Changes()))
-    return secrets.finish(settled).regenerated() if folder.site.former else settled
+    return finish_renewal(settled).regenerated() if folder.site.former else settled
 
 
 class Update:
@@ -193,19 +203,19 @@ class Update:
         archive = found["target"] if (found := api.get_archive()) else ""
         at_rest = self._read_at_rest(site, cluster)
         bundles = {
-            host: takeover.with_running_settings(each, cluster.members, archive, at_rest)
+            host: with_running_settings(each, cluster.members, archive, at_rest)
             for host, each in folder.bundles.items()
         }
         encrypts = bool(found and found.get("is_encrypted"))
         fitting = {
             host: each
             for host, each in bundles.items()
-            if takeover.has_archive(each, archive) and takeover.encrypts_archive(each) >= encrypts
+            if has_archive(each, archive) and encrypts_archive(each) >= encrypts
         }
         unknown = [] if fitting else ["the nodes' archive or its encryption"]
         if cluster.is_armed and not (site.former or self._wishes.new_secrets) and self._has_old_logins(site, primary):
             unknown.append("the guards' passwords")
-        ca = folder.ca if site.former else takeover.merge_authorities(folder.ca, api.get_authority()["certificate"])
+        ca = folder.ca if site.former else merge_authorities(folder.ca, api.get_authority()["certificate"])
         return replace(folder, bundles=fitting or bundles, ca=ca), unknown
 
     def _read_at_rest(self, site: Site, cluster: ClusterState) -> list[AtRestData]:
@@ -227,7 +237,7 @@ class Update:
             changed: dict[str, Any] = {name: templates.with_proxy_bind(getattr(folder.regenerated(), name), bind)}
             folder = replace(folder, **changed)
         if self._wishes.new_secrets:
-            folder = secrets.begin(folder, key_in_use=self._nodes.api.get_cluster_key()["key_id"] or "")
+            folder = begin_renewal(folder, key_in_use=self._nodes.api.get_cluster_key()["key_id"] or "")
         elif not folder.site.former:
             # A machine keeps earlier keys for its own data. A blank node would try to join with one.
             folder = replace(folder, keys=replace(folder.keys, decrypt_only_keys=()))
@@ -328,3 +338,52 @@ def _list_notes(before: Site, site: Site, state: SiteState) -> Iterator[str]:
     if len(site.nodes) < 3:
         waiting = "commits" if site.kind.has_guards else "readers"
         yield f"with fewer than three nodes, {waiting} wait while a voter is down; add a machine"
+
+
+def merge_authorities(kept: str, running: str) -> str:
+    """Replace the cluster's authorities in `kept`, if they have changed. The operator's own ones stay."""
+    before, now = (x509.load_pem_x509_certificates(each.encode()) if each else [] for each in (kept, running))
+    now += [each for each in before if CA_COMMON_NAME_PREFIX not in each.subject.rfc4514_string()]
+    # Each node signs its own copy, and the subject has the key's fingerprint.
+    if {each.subject for each in before} == {each.subject for each in now}:
+        return kept
+    return "".join(each.public_bytes(Encoding.PEM).decode() for each in now)
+
+
+def with_running_settings(
+    bundle: Bundle, members: Mapping[str, Member], archive: str, at_rest: Iterable[AtRestData] = ()
+) -> Bundle:
+    """Give a bundle its node's present reserve, and the cluster's `archive` unless that needs secrets.
+
+    It also encrypts and compresses its log if any of the members does, whose settings are `at_rest`.
+    """
+    text = bundle.files[NODE_CONFIG].decode(errors="replace")
+    config, keys = parse_text(text), parse_config(text)
+    reserve = members[config.name].reserve if config.name in members else 0
+    if reserve and format_reserve(reserve) != format_reserve(config.reserve_data_size):
+        keys["reserve-data-size"] = format_reserve(reserve)
+    if (
+        archive.startswith("/")
+        and not has_archive(bundle, archive)
+        and (not config.archive or config.archive.location.directory)
+    ):
+        keys["archive"] = (keys.get("archive") or {}) | {"to": archive}
+    for running in at_rest:
+        for name, value in (("encrypt", running["encrypt"]), ("compress", running["compress"])):
+            if value != "none":
+                keys["at-rest"] = (keys.get("at-rest") or {}) | {name: value}
+    if keys == parse_config(text):
+        return bundle
+    files = {**bundle.files, NODE_CONFIG: format_config(keys).encode()}
+    return replace(bundle, files=files, revision=next_revision(bundle.revision))
+
+
+def has_archive(bundle: Bundle, archive: str) -> bool:
+    """Tell whether a bundle's node would use this archive, or none if it is ""."""
+    own = parse_text(bundle.files[NODE_CONFIG].decode(errors="replace")).archive
+    return (own.to if own else "").rstrip("/") == archive.rstrip("/")
+
+
+def encrypts_archive(bundle: Bundle) -> bool:
+    archive = parse_text(bundle.files[NODE_CONFIG].decode(errors="replace")).archive
+    return archive is not None and archive.encrypt is not None

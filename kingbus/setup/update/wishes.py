@@ -4,8 +4,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from kingbus.base.inputs.addresses import Address
-from kingbus.setup.folder import sizing
-from kingbus.setup.folder.site import GUARDED, RELAY_ONLY, Changes, Node, SetupError, Site, is_plain_host
+from kingbus.setup.folder.site import (
+    GUARDED,
+    RELAY_ONLY,
+    Changes,
+    Node,
+    SetupError,
+    Site,
+    check_places,
+    is_plain_host,
+    name_node,
+)
 from kingbus.setup.running.state import ClusterState
 
 
@@ -114,7 +123,7 @@ class _Draft:
             self._retired.pop(member.name, None)
         if not present and all(each.host != host for each in self._new_nodes):
             taken = {*self._cluster.members, *(each.name for each in self._new_nodes)}
-            self._new_nodes.append(sizing.name_node(host, taken))
+            self._new_nodes.append(name_node(host, taken))
 
     def replace_machine(self, host: str) -> None:
         self._require_machine("--replace", host)
@@ -161,7 +170,7 @@ class _Draft:
         new_servers = tuple(dict.fromkeys(map(str, self._new_servers)))
         new_nodes = tuple(dict.fromkeys(each.name for each in self._new_nodes))
         if new_nodes or new_servers:
-            sizing.check_places(servers, nodes, hint="name another machine")
+            check_places(servers, nodes, hint="name another machine")
         return replace(
             site,
             # In the folder's order, so that no file changes without need.

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 import pytest
 
 from kingbus.base.security.secrets import Secret
-from kingbus.failover.readiness.candidate_settings import (
+from kingbus.failover.readiness.candidates import (
     compare_settings,
     copy_settings,
     find_settings_warning,

@@ -7,7 +7,7 @@ import pytest
 
 from kingbus.base.api_types import SyncerStatusData
 from kingbus.base.security.secrets import Secret
-from kingbus.failover.readiness.candidate_settings import Disputed, find_settings_warning
+from kingbus.failover.readiness.candidates import Disputed, find_settings_warning
 from kingbus.mysql.servers.server import OperatorAccount
 from tests.support import processes, seeds, servers
 from tests.support.managed_drills import own_servers

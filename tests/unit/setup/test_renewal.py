@@ -14,10 +14,9 @@ from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.setup.folder import bundle, contents
-from kingbus.setup.folder.folder import Folder
+from kingbus.setup.folder.folder import Folder, begin_renewal, finish_renewal
 from kingbus.setup.folder.site import Account, Node, SetupError
 from kingbus.setup.renewal import checks, passwords
-from kingbus.setup.renewal.secrets import begin, finish
 from kingbus.setup.running.nodes import NotYetError
 
 MYSQL, MYSQL_57, MARIADB = map(ReplicationSqlDialect.from_version_string, ("8.4.0", "5.7.44", "11.4.2-MariaDB"))
@@ -47,8 +46,8 @@ def server(number: int, *links: ReplicaStatus) -> DatabaseServerFacts:
 
 
 def test_second_renewal_keeps_every_secret_that_may_be_in_use(old: Folder) -> None:
-    half = begin(old)
-    new = begin(half, old.keys.key_id)
+    half = begin_renewal(old)
+    new = begin_renewal(half, old.keys.key_id)
     assert new.keys.key_ids[1:] == [old.keys.key_id, half.keys.key_id]
     assert old.ca in new.ca
     file = LoginFile.parse(file_of(new, bundle.GUARD_TOKEN).decode())
@@ -57,7 +56,7 @@ def test_second_renewal_keeps_every_secret_that_may_be_in_use(old: Folder) -> No
 
 
 def test_finished_folder_has_nothing_of_the_old_one(old: Folder) -> None:
-    new = finish(begin(old).regenerated()).regenerated()
+    new = finish_renewal(begin_renewal(old).regenerated()).regenerated()
     text = new.site.to_json() + new.proxy + new.bundles["db1"].pack().decode()
     accounts = old.site.relay, old.site.guard, old.site.admin, old.site.guard_admin
     assert not any(each in text for each in (old.keys.key.hex(), old.ca, *(a.password.reveal() for a in accounts)))
@@ -73,7 +72,7 @@ def test_new_machine_does_not_advertise_the_one_whose_settings_it_gets(old: Fold
 
 
 def test_machine_keeps_its_keys_and_a_login_that_the_folder_does_not_know(old: Folder) -> None:
-    new = begin(replace(old, site=replace(old.site, guard=Account("kingbus_guard", Secret("")))))
+    new = begin_renewal(replace(old, site=replace(old.site, guard=Account("kingbus_guard", Secret("")))))
 
     def merge(folder: Folder, path: str, installed: bytes) -> bytes:
         return contents.merge_secret_file(path, file_of(folder, path), installed)
@@ -81,20 +80,20 @@ def test_machine_keeps_its_keys_and_a_login_that_the_folder_does_not_know(old: F
     merged = merge(new, bundle.GUARD_PASSWORD, b"by hand\n")
     assert LoginFile.parse(merged.decode()).former == ("by hand",)
     assert merge(new, bundle.GUARD_PASSWORD, merged) == merged
-    assert merge(finish(new), bundle.GUARD_PASSWORD, merged).decode() == f"{new.site.guard.password.reveal()}\n"
+    assert merge(finish_renewal(new), bundle.GUARD_PASSWORD, merged).decode() == f"{new.site.guard.password.reveal()}\n"
     keys = file_of(new, bundle.CLUSTER_KEY)
-    assert merge(finish(new), bundle.CLUSTER_KEY, keys) == keys
+    assert merge(finish_renewal(new), bundle.CLUSTER_KEY, keys) == keys
 
 
 def test_former_authorities_are_dropped_only_once_the_cluster_has_the_new_key(old: Folder) -> None:
-    new = begin(old)
+    new = begin_renewal(old)
     assert not drop_former_authorities(new.ca, old.site.cluster)
     kept = drop_former_authorities(new.ca, TrustedAuthorities(secret=new.keys, generation=2).authority.fingerprint)
     assert kept + old.ca == new.ca
 
 
 def test_guard_without_the_new_logins_blocks_unless_it_is_a_spare_one(old: Folder) -> None:
-    site = begin(old).site
+    site = begin_renewal(old).site
     failover: Any = {"guards": ["a", "b"], "secrets_revisions": {"a": site.secrets_revision, "b": 1}}
     assert checks.list_outdated_guards(site, failover, machines=1) == ["b"]
     with pytest.raises(NotYetError, match="new logins: b"):

@@ -13,7 +13,7 @@ from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.mysql.servers.privileges import Grants
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.relay.source.advice import SettingCheckResult
-from kingbus.setup.folder import sizing
+from kingbus.setup.folder import site
 from kingbus.setup.folder.site import SetupError
 from kingbus.setup.prepare import server_steps, settings, topology
 from kingbus.setup.prepare.start import choose_reserve
@@ -110,7 +110,7 @@ def test_replica_with_a_new_binary_log_accepts_the_primarys_functions(trusts):
 
 def place(servers, hosts=()):
     addresses = [Address.parse_user_input(each, port=3306) for each in servers.split()]
-    return [node.host for node in sizing.place_nodes(addresses, addresses[0], hosts)]
+    return [node.host for node in site.place_nodes(addresses, addresses[0], hosts)]
 
 
 def test_nodes_go_on_three_machines_and_avoid_the_primary_if_they_can():

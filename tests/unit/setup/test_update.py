@@ -21,7 +21,7 @@ from kingbus.setup.folder.site import Node, SetupError
 from kingbus.setup.running.members import Member
 from kingbus.setup.running.proxies import list_stranded_proxies, name_due_proxies
 from kingbus.setup.running.state import ClusterState
-from kingbus.setup.update import option_files, takeover
+from kingbus.setup.update import option_files, runner
 from kingbus.setup.update.recovery import recover
 from kingbus.setup.update.wishes import Wishes, revise
 
@@ -168,18 +168,18 @@ def test_proxies_with_different_addresses_check_at_different_addresses():
 
 def test_a_bundle_encrypts_its_log_if_any_member_does():
     plain, sealed = {"encrypt": "none", "compress": "zstd"}, {"encrypt": "cluster-key", "compress": "none"}
-    bundle = takeover.with_running_settings(BUNDLES["db1"], {}, "", [plain, sealed, plain])
+    bundle = runner.with_running_settings(BUNDLES["db1"], {}, "", [plain, sealed, plain])
     at_rest = parse_text(bundle.files[NODE_CONFIG].decode()).at_rest
     assert (at_rest.encrypt, at_rest.compress) == ("cluster-key", "zstd")
-    assert takeover.with_running_settings(bundle, {}, "", [plain]) is bundle
+    assert runner.with_running_settings(bundle, {}, "", [plain]) is bundle
 
 
 def test_reserve_archive_and_authority_follow_the_nodes():
-    bundle = takeover.with_running_settings(BUNDLES["db1"], {"db1": Member(name="db1", reserve=9 << 30)}, "/mnt/a")
+    bundle = runner.with_running_settings(BUNDLES["db1"], {"db1": Member(name="db1", reserve=9 << 30)}, "/mnt/a")
     config = parse_text(bundle.files[NODE_CONFIG].decode())
     assert (config.reserve_data_size, config.archive.to) == (9 << 30, "/mnt/a")
-    assert takeover.merge_authorities(CA, CA) == CA
-    assert takeover.merge_authorities(CA, rotated := trusted_authorities_pem(KEY, 2)) == rotated
+    assert runner.merge_authorities(CA, CA) == CA
+    assert runner.merge_authorities(CA, rotated := trusted_authorities_pem(KEY, 2)) == rotated
 
 
 def test_an_option_file_keeps_the_lines_that_are_in_effect():

@@ -9,7 +9,7 @@ import pytest
 from kingbus.base.delay import awake
 from kingbus.base.delay.awake import SLOWDOWN_MAX, AwakeClock, StarvationNotice
 from kingbus.failover.guard.watcher import ServerPollResult
-from kingbus.failover.promotion.progress import StallClock
+from kingbus.failover.promotion.watchdog import StallClock
 
 
 class Machine:

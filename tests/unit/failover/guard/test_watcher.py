@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from kingbus.failover.guard.testimony_file import SemiSyncEvidenceFile
 from kingbus.failover.guard.watcher import ServerWatcher, explain_failed_poll, with_start_seen
+from kingbus.failover.guard.witness import SemiSyncEvidenceFile
 from kingbus.mysql.servers.errors import ServerRefusedError
 from kingbus.relay.state.instances import ROLE_SOURCE, DatabaseInstance
 

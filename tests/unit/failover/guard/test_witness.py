@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kingbus.base.errors import KingbusError
-from kingbus.failover.guard import testimony_file, witness
+from kingbus.failover.guard import witness
 from kingbus.failover.guard.watcher import CatchUpTimeEstimator, ReceiverStallDetector
 from kingbus.failover.guard.witness import SEMI_SYNC_SEEN_OFF_REASON, SOURCE_NOT_MONITORED_REASON
 from kingbus.mysql.binlog.gtid import GtidSet
@@ -138,16 +138,16 @@ def test_a_guard_that_cannot_keep_its_record_does_not_start(tmp_path):
     (tmp_path / "guard-doubt.json").mkdir()
     for directory in (tmp_path, tmp_path / "missing"):
         with pytest.raises(KingbusError, match="cannot keep its record"):
-            testimony_file.SemiSyncEvidenceFile(directory, "")
+            witness.SemiSyncEvidenceFile(directory, "")
 
 
 def test_guard_remembers_that_semi_sync_was_off_until_the_relay_has_recorded_it(tmp_path):
-    before = testimony_file.SemiSyncEvidenceFile(tmp_path, "")
+    before = witness.SemiSyncEvidenceFile(tmp_path, "")
     before.update_evidence(
         "a:1", lambda each: each.updated_with_poll_result(UNPROTECTED, 101, asked_at=101, has_notice=False)
     )
     before.save_if_commits_may_be_unsafe()
-    after = testimony_file.SemiSyncEvidenceFile(tmp_path, "")
+    after = witness.SemiSyncEvidenceFile(tmp_path, "")
     assert (after.evidence_for_source("a:1").seen, after.evidence_for_source("b:1").seen) == (
         SEMI_SYNC_SEEN_OFF_REASON,
         "",

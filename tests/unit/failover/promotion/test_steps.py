@@ -17,8 +17,8 @@ from kingbus.failover.promotion.observations import (
     has_old_source_lost_its_data,
     list_channels_to_other_primaries,
 )
-from kingbus.failover.promotion.progress import StallClock, WritePause
 from kingbus.failover.promotion.steps import next_promotion_step
+from kingbus.failover.promotion.watchdog import StallClock, WritePause
 from kingbus.failover.shared import statements
 from kingbus.failover.shared.observations import (
     OldSourceReachability,

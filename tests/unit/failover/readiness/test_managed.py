@@ -8,7 +8,7 @@ import pytest
 from kingbus.base.errors import KingbusError
 from kingbus.failover.readiness import server_rules, site_rules
 from kingbus.failover.readiness.inspection import ServerInspection
-from kingbus.failover.readiness.remedies import collect_server_fixes
+from kingbus.failover.readiness.server_rules import collect_server_fixes
 from kingbus.failover.readiness.shortfalls import CheckedFeature
 from kingbus.failover.shared.setup_site import RELAY_USER
 from kingbus.mysql.binlog.gtid import GtidSet

@@ -7,7 +7,7 @@ import pytest
 
 from kingbus.failover.readiness import server_rules
 from kingbus.failover.readiness.inspection import ServerInspection, VariableOrigin
-from kingbus.failover.readiness.remedies import collect_server_fixes
+from kingbus.failover.readiness.server_rules import collect_server_fixes
 from kingbus.failover.readiness.shortfalls import UnmetRequirement
 from kingbus.failover.shared.events import EventDefinition, advise_on_enabling_events
 from kingbus.mysql.binlog.gtid import GtidSet

@@ -1,7 +1,7 @@
 """Which shortfalls make a step unready, and how they become lines of `my.cnf` and statements."""
 
 from kingbus.failover.readiness.inspection import ServerInspection, VariableOrigin
-from kingbus.failover.readiness.remedies import collect_server_fixes
+from kingbus.failover.readiness.server_rules import collect_server_fixes
 from kingbus.failover.readiness.shortfalls import (
     CheckedFeature,
     FeatureVerdict,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.failover.verify.objects import judge_object
+from kingbus.failover.verify.comparison import judge_object
 from kingbus.failover.verify.table_rules import parse_create_table
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.failover.verify.catalog import HIDDEN, PRINTED_SQL
-from kingbus.failover.verify.objects import judge_object
+from kingbus.failover.verify.comparison import judge_object
 
 
 @pytest.mark.parametrize(
