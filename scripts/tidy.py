@@ -74,8 +74,8 @@ IMPURE_MODULES = frozenset(
     }
 )
 SOLE_IMPORTERS = {
-    "boto3": ("kingbus/archive/stores/s3_connection.py", "kingbus/mysql/servers/rds_signer.py"),
-    "azure": ("kingbus/archive/stores/azure.py", "kingbus/archive/stores/azure_connection.py"),
+    "boto3": ("kingbus/archive/stores/s3.py", "kingbus/mysql/servers/rds_signer.py"),
+    "azure": ("kingbus/archive/stores/azure.py",),
     "isal": ("kingbus/base/crc.py", "kingbus/mysql/protocol/compression.py"),
     "rocksdict": ("kingbus/cluster/storage/database.py",),
     "pymysql": (

@@ -2,7 +2,7 @@
 
 | module | contains |
 |---|---|
-| `store`, `errors` | what a store is, and how it may fail |
+| `store`, `errors` | what a store is, whether it can be written, and how it may fail |
 | `problems` | its problems and health checks |
 | `files/` | what an archive holds, and how that is written and read |
 | `stores/` | the kinds of store, and the encryption around them |

@@ -1,11 +1,31 @@
-"""Defines the interface that an archive needs from an object store.
+"""Defines the interface that an archive needs from an object store, and the time limits of a request, which are the
+same for all stores.
 
 All calls block, so they are made in threads. An object becomes visible only when it is complete, and is never replaced.
 The parts of a key are separated by `/`. All calls may raise ArchiveStorageError; `put` and `finish` also raise
 ConflictError if the object already exists.
+
+`write_test_object` finds out whether this node may write to the archive, before it has to as the leader.
 """
 
-from typing import Protocol
+import secrets
+from contextlib import suppress
+from typing import Final, Protocol
+
+from kingbus.archive.errors import ArchiveStorageError
+
+CONNECT_SECONDS_MAX: Final = 5.0
+READ_SECONDS_MAX: Final = 60.0
+"""The longest pause between two received packets. It does not limit the duration of a whole download."""
+UPLOAD_STALL_SECONDS_MAX: Final = 60.0
+"""How long an upload may make no progress before the request fails."""
+SDK_REQUEST_ATTEMPTS: Final = 2
+"""An SDK retries so little because the callers retry too."""
+REREAD_SECONDS: Final = 30.0
+"""After so long, a file of credentials that was unusable is read again even if it has not changed."""
+
+TEST_OBJECT_KEY_PREFIX: Final = "write-test-"
+_TEXT: Final = b"A node has tested whether it may write here. You can delete this object.\n"
 
 
 class Upload(Protocol):
@@ -66,3 +86,14 @@ class Store(Protocol):
     def abort_stale_uploads(self, prefix: str, older_than_seconds: float) -> int:
         """Remove the unfinished uploads that began more than `older_than_seconds` ago, and return their number."""
         ...
+
+
+def write_test_object(store: Store) -> None:
+    """Write a small object, and delete it if that is allowed. Blocks, and raises ArchiveStorageError.
+
+    `store` must not encrypt, because the first write with a key makes it the key of the whole archive.
+    """
+    key = TEST_OBJECT_KEY_PREFIX + secrets.token_hex(8)
+    store.put(key, _TEXT)
+    with suppress(ArchiveStorageError):
+        store.delete(key)

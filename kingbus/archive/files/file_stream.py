@@ -3,27 +3,42 @@ the node's local log.
 
 The file's bytes are wrapped in MySQL packets and passed to the same parser that handles a live source. Only a small
 part of the file is in memory at a time. This module must not depend on where the bytes come from or who uses the
-batches.
+batches. For dumps that hold only outlines of the batches, the bodies of large events are read again.
 """
 
-from collections.abc import Iterator
+from bisect import bisect_right
+from collections.abc import Awaitable, Callable, Hashable, Iterator
+from functools import partial
+from itertools import accumulate
 from typing import Final
 
 from kingbus.archive.errors import DamagedObjectError
 from kingbus.archive.files.archived_file import ArchivedFile
-from kingbus.archive.files.file_bytes import ArchivedPackets
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.mysql.binlog.artificial import build_fake_rotate_event, build_heartbeat_v2_event
 from kingbus.mysql.binlog.errors import SourceStreamError
 from kingbus.mysql.binlog.excerpts import LARGE_PACKET_BYTES, ByteSource
 from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.mysql.binlog.header import BINLOG_FILE_MAGIC, EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET, FIRST_EVENT_POSITION
+from kingbus.mysql.binlog.header import (
+    BINLOG_FILE_MAGIC,
+    EVENT_HEADER_BYTES,
+    EVENT_SIZE_OFFSET,
+    FIRST_EVENT_POSITION,
+    BytesLike,
+)
 from kingbus.mysql.binlog.ingest import BinlogStreamParser, IngestedBatch, ResumePoint
 from kingbus.mysql.binlog.mariadb_order import mariadb_position_at_end
+from kingbus.relay.log.large_events import LargeEventMemory
 from kingbus.relay.log.outlines import WHOLE_BATCH_BYTES_MAX, BatchOutline
-from kingbus.relay.log.served_batch import PACKET_HEADER_BYTES, PACKET_PAYLOAD_MAX, DecodedEventBatch
+from kingbus.relay.log.served_batch import (
+    PACKET_HEADER_BYTES,
+    PACKET_PAYLOAD_MAX,
+    DecodedEventBatch,
+    compute_event_end_offsets,
+)
 from kingbus.relay.log.served_rows import ARCHIVED_BATCH_INDEX_BASE, IndexedBatchMetadata
 from kingbus.relay.state.batch_rows import build_batch_metadata_row
+from kingbus.relay.state.contents import copy_protobuf_message
 
 BATCH_NUMBER_INDEX_BITS: Final = 24
 """Archived binlog files have no Raft log indexes, so their batches of events get synthetic indexes.
@@ -63,8 +78,7 @@ def copy_with_synthetic_raft_indexes(row: FileRow) -> FileRow:
     indexes under which the file is served. The whole reserved range is used, because the number of event batches is
     unknown.
     """
-    served = FileRow()
-    served.CopyFrom(row)
+    served = copy_protobuf_message(row)
     served.first_index, served.last_index = (first_synthetic_index(row.ordinal), last_synthetic_index(row.ordinal))
     return served
 
@@ -306,3 +320,41 @@ class BinlogFileToPacketConverter:
         if self._packet_left:
             return b""
         return self._begin_next_packet() if self._was_full else b""
+
+
+class ArchivedFileBytes:
+    """An archived file as a `ByteSource`, whose chunks are cached in the node's memory for large events."""
+
+    def __init__(
+        self, file: ArchivedFile, fetch: Callable[[ArchivedFile, int], Awaitable[bytes]], memory: LargeEventMemory
+    ) -> None:
+        self._file = file
+        self._fetch = fetch
+        self._memory = memory
+        sizes = map(file.uncompressed_chunk_size, range(len(file.stored_chunk_sizes)))
+        self._starts = list(accumulate(sizes, initial=0))
+
+    def _key(self, number: int) -> Hashable:
+        return self._file.row.ordinal, self._file.object_key_of_chunk(number), *self._starts[number : number + 2]
+
+    def keep_chunk(self, number: int, data: bytes) -> None:
+        """Cache a chunk that has just been fetched, to save fetching it again."""
+        self._memory.keep(self._key(number), data)
+
+    async def read(self, start: int, stop: int) -> bytes:
+        number = bisect_right(self._starts, start) - 1
+        fetch, at = partial(self._fetch, self._file, number), self._starts[number]
+        return await self._memory.copy(self._key(number), fetch, start - at, stop - at)
+
+
+class ArchivedPackets:
+    """The packets of a batch whose events begin at `offset` of `file`. A read must lie within one event's bytes."""
+
+    def __init__(self, batch: DecodedEventBatch, file: ByteSource, offset: int) -> None:
+        self._file = file
+        self._packet_ends = batch.packet_offsets[1:]
+        self._shifts = offset + compute_event_end_offsets(batch, batch.count) - self._packet_ends
+
+    async def read(self, start: int, stop: int) -> BytesLike:
+        shift = int(self._shifts[self._packet_ends.searchsorted(start, side="right")])
+        return await self._file.read(start + shift, stop + shift)

@@ -12,6 +12,7 @@ from typing import Any, Final, Self
 from kingbus.base.pb.command_pb2 import ReceiverSession, SourcePlace, SourceRange
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.mysql.binlog.gtid import GtidSet
+from kingbus.relay.state.contents import copy_protobuf_message
 from kingbus.relay.state.relay_state import RelayState
 
 EARLIER_FILE_NAMES_MAX: Final = 10_000_000
@@ -165,8 +166,7 @@ def _decode_place(stored: Mapping[str, Any]) -> SourcePlace:
 
 
 def _strip_session_fields(session: ReceiverSession) -> ReceiverSession:
-    bare = ReceiverSession()
-    bare.CopyFrom(session)
+    bare = copy_protobuf_message(session)
     for field in ("channel", "member_id", "term", "epoch", "start_set", "differing", "is_encrypted"):
         bare.ClearField(field)
     return bare

@@ -6,8 +6,7 @@ already sent. This module must not depend on the kind of storage, or on how the 
 
 import math
 import time
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -15,7 +14,6 @@ import trio
 
 from kingbus.archive.errors import (
     ArchiveEncryptionKeyError,
-    ArchiveError,
     ArchiveObjectConflictError,
     ArchiveStorageError,
 )
@@ -25,7 +23,7 @@ from kingbus.archive.files.file_notes import FileSummarizer, encode_search_summa
 from kingbus.archive.files.file_upload import FileUpload
 from kingbus.archive.files.origin import RestoreMetadata
 from kingbus.archive.node.owed import OwedFile
-from kingbus.archive.node.piece_writer import OpenBinlogFileUploader
+from kingbus.archive.node.piece_writer import OpenBinlogFileUploader, count_received_bytes, translate_log_read_errors
 from kingbus.archive.store import Store
 from kingbus.archive.stores.hangs import HangWatch
 from kingbus.base import metrics
@@ -38,6 +36,7 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.log.file_content import count_stored_bytes, read_chunk
 from kingbus.relay.log.served_rows import PurgedWhileReadingError
+from kingbus.relay.state.contents import copy_protobuf_message
 from kingbus.relay.state.gaps import get_gtids_at_end_of_file
 
 POLL_SECONDS: Final = 1.0
@@ -416,8 +415,7 @@ class Archiver:
 
     async def _upload_binlog_file(self, row: FileRow) -> None:
         readings = self._readings_ended
-        held = FileRow()
-        held.CopyFrom(self.log.state.get_file_row_with_gtid_sets(row))
+        held = copy_protobuf_message(self.log.state.get_file_row_with_gtid_sets(row))
         after = get_gtids_at_end_of_file(self.log.state, row)
         known = self.catalogue.get_whole_file(row.ordinal)
         if known is not None and not _is_same_file(known, row):
@@ -476,7 +474,7 @@ class Archiver:
         self, owed: OwedFile, read: Callable[[int], Awaitable[bytes]], runner: ThreadRunner
     ) -> None:
         """Archive a file that the log no longer has. `read` returns its next bytes."""
-        upload = FileUpload(self._store, runner, owed.row, size=count_stored_bytes(owed.row), read=read)
+        upload = FileUpload(self._store, runner, owed.row, size=owed.size, read=read)
         if (file := await upload.run(owed.after, self.compression, self.leads)) is not None:
             await self._finish_file(replace(file, origin=owed.origin))
 
@@ -512,19 +510,8 @@ def _is_same_file(file: ArchivedFile, row: FileRow) -> bool:
     The node may already have purged the file's beginning. Raft log indexes are not compared, because they change when a
     cluster is restored.
     """
-    size = row.end_position - sum(gap.end - gap.start for gap in row.gaps)
+    size = count_received_bytes(row)
     return (file.row.served_name, file.row.start.created, file.size) == (row.served_name, row.start.created, size)
-
-
-@contextmanager
-def _translate_log_read_errors(name: str) -> Iterator[None]:
-    """Convert errors from reading the log into ArchiveStorageError, which the archive's status shows."""
-    try:
-        yield
-    except ArchiveError, PurgedWhileReadingError:
-        raise
-    except KingbusError as error:
-        raise ArchiveStorageError(f"{name} cannot be read: {error}") from error
 
 
 class _ThrottledLocalFileReader:
@@ -547,7 +534,7 @@ class _ThrottledLocalFileReader:
         # in the calculation, so that a slow archive store is not slowed down further.
         await self._log.pacing.pause_after_background_step(self._began, size)
         self._began = trio.current_time()
-        with _translate_log_read_errors(self._name):
+        with translate_log_read_errors(self._name):
             await self._summarizer.advance_to(self._skipped + self._at + size)
             found = await read_chunk(self._log, self._name, self._at, size)
         if found is None:

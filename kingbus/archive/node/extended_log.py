@@ -13,9 +13,9 @@ from typing import Final
 
 from kingbus.archive.files.archived_file import ArchivedFile
 from kingbus.archive.files.catalogue import ArchivedFileCatalogue
-from kingbus.archive.files.file_bytes import ArchivedFileBytes
 from kingbus.archive.files.file_stream import (
     ArchivedFileBatchParser,
+    ArchivedFileBytes,
     copy_with_synthetic_raft_indexes,
     file_ordinal_for_index,
 )

@@ -27,8 +27,8 @@ from kingbus.archive.errors import ArchiveEncryptionKeyError, ArchiveError, Arch
 from kingbus.archive.files.archived_file import BINLOG_FILES_OBJECT_KEY_PREFIX, ArchivedFile
 from kingbus.archive.files.backup_lists import PLACEHOLDER_BACKUP_NAME
 from kingbus.archive.node.archiver import CATALOGUE_REFRESH_SECONDS, Archiver
-from kingbus.archive.node.holdings import pack_ordinals, unpack_ordinals
 from kingbus.archive.node.keep_policy import RetentionLimits, select_files_to_delete, stored_bytes
+from kingbus.archive.node.sharing import pack_ordinals, unpack_ordinals
 from kingbus.archive.store import Store
 from kingbus.base.files import replace_file_atomically
 from kingbus.base.log import get_logger

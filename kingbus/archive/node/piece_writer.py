@@ -8,17 +8,17 @@ depend on how closed files are archived.
 """
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Final, Self
+from typing import Final
 
 import trio
 
-from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
+from kingbus.archive.errors import ArchiveError, ArchiveObjectConflictError, ArchiveStorageError
 from kingbus.archive.files.archived_file import ArchivedFile
 from kingbus.archive.files.catalogue import ArchivedFileCatalogue
 from kingbus.archive.files.chunks import CHUNK_BYTES
-from kingbus.archive.files.origin import RestoreMetadata
 from kingbus.archive.files.pieces import (
     MID_TRANSACTION_MERGE_LEVEL,
     PARTIAL_UPLOAD_OBJECT_BYTES_MAX,
@@ -28,18 +28,16 @@ from kingbus.archive.files.pieces import (
     decode_partial_upload_object,
     group_partial_uploads_by_file,
 )
+from kingbus.archive.node.owed import OwedFile
 from kingbus.base import metrics
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.cluster.node.machine import ThreadRunner
-from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.log.file_content import count_stored_bytes, read_chunk
 from kingbus.relay.log.served_rows import PurgedWhileReadingError
-from kingbus.relay.state.gaps import get_gtids_at_end_of_file
-from kingbus.relay.state.relay_state import RelayState
 
 IMMEDIATE_UPLOAD_THRESHOLD_BYTES: Final = 16 << 20
 """Once this many bytes of the open binlog file are not archived, they are uploaded without waiting for the next
@@ -57,58 +55,29 @@ reader may still be using them.
 _log = get_logger("archive")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _BinlogFileMetadataSnapshot:
-    """An immutable copy of a local binlog file's metadata, up to the last complete transaction. It stays consistent
-    during an upload while the file keeps growing.
-    """
-
-    file_metadata: FileRow
-    size: int
-    gtids_before_file: GtidSet
-    after: GtidSet
-    origin: RestoreMetadata
-
-    @classmethod
-    def from_relay_state(cls, state: RelayState, row: FileRow, known: ArchivedFile | None) -> Self:
-        """Capture the current size and GTID sets of a local binlog file. `known` describes the part of the file that is
-        already archived, or is None.
-        """
-        held = FileRow()
-        held.CopyFrom(state.get_file_row_with_gtid_sets(row))
-        if held.cut_position and known is not None:
-            # The beginning of this binlog file was purged locally, so the local PREVIOUS_GTIDS set describes a later
-            # position. Take the file's original set from the archive.
-            held.previous_gtids = known.row.previous_gtids
-            held.fallen = known.row.fallen
-            for field in ("cut_position", "description", "repeats"):
-                held.ClearField(field)
-        return cls(
-            file_metadata=held,
-            size=count_stored_bytes(held),
-            gtids_before_file=GtidSet.decode(held.previous_gtids),
-            after=get_gtids_at_end_of_file(state, row),
-            origin=RestoreMetadata.from_relay_state(state, row),
-        )
-
-    def to_archived_file(self, pieces: BinlogPieceSet) -> ArchivedFile:
-        return ArchivedFile.from_open_file_pieces(
-            self.file_metadata, pieces, self.gtids_before_file, self.after, origin=self.origin
-        )
-
-
-def _bytes_received(row: FileRow) -> int:
+def count_received_bytes(row: FileRow) -> int:
     """Return the number of bytes of a binlog file that the relay has received from the source, including bytes at the
     file's beginning that have since been purged.
     """
     return row.end_position - sum(gap.end - gap.start for gap in row.gaps)
 
 
+@contextmanager
+def translate_log_read_errors(name: str) -> Iterator[None]:
+    """Convert errors from reading the log into ArchiveStorageError, which the archive's status shows."""
+    try:
+        yield
+    except ArchiveError, PurgedWhileReadingError:
+        raise
+    except KingbusError as error:
+        raise ArchiveStorageError(f"{name} cannot be read: {error}") from error
+
+
 def _first_stored_offset(row: FileRow) -> int:
     """Return the offset of the first byte of a binlog file that this node still stores. The offset is 0 unless the
     file's beginning has been purged.
     """
-    cut = _bytes_received(row) - count_stored_bytes(row)
+    cut = count_received_bytes(row) - count_stored_bytes(row)
     return cut + FIRST_EVENT_POSITION if row.cut_position else 0
 
 
@@ -158,7 +127,7 @@ class OpenBinlogFileUploader:
         size = 0 if known is None else known.size
         if self.every is None or _first_stored_offset(row) > size:
             return 0
-        return max(FIRST_EVENT_POSITION, row.end_position - (_bytes_received(row) - size))
+        return max(FIRST_EVENT_POSITION, row.end_position - (count_received_bytes(row) - size))
 
     async def step(self) -> None:
         """Upload the new bytes of the open binlog file if an upload is due, and delete the partial uploads that larger
@@ -206,13 +175,20 @@ class OpenBinlogFileUploader:
         if known is not None and known.open_file_pieces is not None:
             pieces = known.open_file_pieces
         there = pieces.last.end if pieces.last is not None else 0
-        missing = _bytes_received(row) - there
+        missing = count_received_bytes(row) - there
         if not missing and known is not None and known.row.closed == row.closed:
             return True
         if not self._is_upload_due(row, missing):
             return False
         began = trio.current_time()
-        held = _BinlogFileMetadataSnapshot.from_relay_state(self.log.state, row, known)
+        uncut = None
+        if row.cut_position and known is not None:
+            # The beginning of this binlog file was purged locally, so the local PREVIOUS_GTIDS set describes a later
+            # position. Take the file's original set from the archive.
+            uncut = FileRow(
+                first_index=row.first_index, previous_gtids=known.row.previous_gtids, fallen=known.row.fallen
+            )
+        held = OwedFile.from_relay_state(self.log.state, row, uncut)
         # Continue the upload at the end of the last completely archived transaction. If the archive already has parts
         # of the next transaction, those parts are compared with the local binlog file.
         written = await self._upload_bytes_from_offset(there, held, pieces)
@@ -234,7 +210,7 @@ class OpenBinlogFileUploader:
         if row.ordinal in self._compared:
             return True
         is_same = (known.row.served_name, known.row.start.created) == (row.served_name, row.start.created)
-        size = _bytes_received(row)
+        size = count_received_bytes(row)
         if is_same and known.size > size and not row.closed:
             return False
         if is_same and known.size <= size:
@@ -256,7 +232,7 @@ class OpenBinlogFileUploader:
         return missing >= IMMEDIATE_UPLOAD_THRESHOLD_BYTES or trio.current_time() >= self._next_at
 
     async def _upload_bytes_from_offset(
-        self, start: int, held: _BinlogFileMetadataSnapshot, pieces: BinlogPieceSet
+        self, start: int, held: OwedFile, pieces: BinlogPieceSet
     ) -> BinlogPieceSet | None:
         """Upload a binlog file's bytes from offset `start` on as small objects (pieces), and return all pieces of the
         file.
@@ -272,33 +248,31 @@ class OpenBinlogFileUploader:
             piece = BinlogPiece(start, end, 0 if end == held.size else MID_TRANSACTION_MERGE_LEVEL)
             is_new = await self._upload_piece(piece, held, pieces)
             pieces, start = pieces.copy_with_partial_upload(piece), end
-        if held.file_metadata.closed and not is_new:
+        if held.row.closed and not is_new:
             # Upload an empty object whose metadata says that the binlog file is closed, because the objects uploaded so
             # far may describe the file as open.
             piece = BinlogPiece(held.size, held.size)
             await self._upload_piece(piece, held, pieces)
             return pieces.copy_with_partial_upload(piece)
-        first = _first_stored_offset(self.log.state.file(held.file_metadata.ordinal) or held.file_metadata)
+        first = _first_stored_offset(self.log.state.file(held.row.ordinal) or held.row)
         while (joined := pieces.plan_merge_of_partial_uploads(CHUNK_BYTES)) is not None and joined.start >= first:
             await self._upload_piece(joined, held, pieces)
             pieces = pieces.copy_with_partial_upload(joined)
         return pieces
 
-    def _should_keep_uploading(self, held: _BinlogFileMetadataSnapshot, missing: int) -> bool:
+    def _should_keep_uploading(self, held: OwedFile, missing: int) -> bool:
         """Return whether to continue the incremental upload of a binlog file. Stop if this node is no longer the
         leader, or if the file was closed with more than `CLOSED_FILE_BACKLOG_BYTES_MAX` bytes left to upload.
         """
-        has_closed = self.log.state.files[-1].ordinal != held.file_metadata.ordinal
+        has_closed = self.log.state.files[-1].ordinal != held.row.ordinal
         return self.leads() and not (has_closed and missing > CLOSED_FILE_BACKLOG_BYTES_MAX)
 
-    async def _upload_piece(
-        self, piece: BinlogPiece, held: _BinlogFileMetadataSnapshot, pieces: BinlogPieceSet
-    ) -> bool:
+    async def _upload_piece(self, piece: BinlogPiece, held: OwedFile, pieces: BinlogPieceSet) -> bool:
         """Upload one byte range (piece) of a binlog file to the archive. Return False if an identical piece already
         existed.
         """
         key, file = pieces.object_key(piece), held.to_archived_file(pieces)
-        data = await self._read_local_file_range(held.file_metadata, piece.start, piece.end)
+        data = await self._read_local_file_range(held.row, piece.start, piece.end)
         packed = await self.runner(file.encode_partial_upload, piece, data, self.compression)
         try:
             await self.runner(self._store.put, key, packed)
@@ -322,13 +296,9 @@ class OpenBinlogFileUploader:
         now = self.log.state.file(row.ordinal)
         if now is None or start < _first_stored_offset(now):
             raise purged
-        cut = _bytes_received(now) - count_stored_bytes(now)
-        try:
+        cut = count_received_bytes(now) - count_stored_bytes(now)
+        with translate_log_read_errors(row.served_name):
             found = await read_chunk(self.log, row.served_name, start - cut, end - start)
-        except PurgedWhileReadingError:
-            raise
-        except KingbusError as error:
-            raise ArchiveStorageError(f"{row.served_name} cannot be read: {error}") from error
         if found is None or len(found.data) < end - start:
             raise purged
         return found.data

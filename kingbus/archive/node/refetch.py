@@ -16,9 +16,9 @@ import trio
 
 from kingbus.archive.errors import ArchiveError
 from kingbus.archive.node.archiver import Archiver
-from kingbus.archive.node.holdings import pack_ordinals, unpack_ordinals
 from kingbus.archive.node.memory import ArchiveMemory
 from kingbus.archive.node.owed import OWED_FILE_PARSE_ERRORS, OwedFile
+from kingbus.archive.node.sharing import pack_ordinals, unpack_ordinals
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
 from kingbus.cluster.node.machine import ThreadRunner

@@ -32,11 +32,10 @@ from kingbus.archive.node.reads import ArchiveReaderTracker, ReadTrackingStore
 from kingbus.archive.node.refetch import Refetcher
 from kingbus.archive.node.sharing import SharingCheck
 from kingbus.archive.problems import ArchiveProblem
-from kingbus.archive.store import Store
+from kingbus.archive.store import Store, write_test_object
 from kingbus.archive.stores.directory import DirectoryStore
 from kingbus.archive.stores.encrypting_store import EncryptingStore
 from kingbus.archive.stores.hangs import HangWatch, WatchedStore
-from kingbus.archive.stores.write_test import write_test_object
 from kingbus.base.inputs.archive_locations import AZURE, GCS
 from kingbus.base.problems import Problem, ProblemCode
 from kingbus.base.security.secrets import Secret

@@ -24,7 +24,6 @@ from kingbus.base.membership.cluster import Cluster
 from kingbus.base.pb.command_pb2 import (
     AcceptGap,
     Command,
-    EventBatch,
     ReceiverSession,
     SourceChoice,
     SourcePlace,
@@ -44,6 +43,7 @@ from kingbus.relay.log.served_batch import DecodedEventBatch
 from kingbus.relay.log.served_rows import IndexedBatchMetadata
 from kingbus.relay.state.choice import copy_with_next_revision
 from kingbus.relay.state.command import encode_command
+from kingbus.relay.state.contents import copy_protobuf_message
 from kingbus.relay.state.gaps import missing_before, select_waivable_gtids
 from kingbus.relay.state.relay_state import RelayState
 from kingbus.relay.state.used_names import UsedBinlogNames
@@ -211,8 +211,7 @@ class RestoredLogWriter:
             )
 
     def _append_source_session_entry(self, epoch: int) -> None:
-        session = ReceiverSession()
-        session.CopyFrom(self._plan.sources[epoch])
+        session = copy_protobuf_message(self._plan.sources[epoch])
         # Leave the member id of this recorded source connection empty, because the binlog files come from the archive
         # and no member received them from a source.
         session.epoch = epoch
@@ -225,8 +224,7 @@ class RestoredLogWriter:
         state = self.relays.state
         data = []
         for _, batch in batches:
-            meta = EventBatch()
-            meta.CopyFrom(batch.batch_metadata)
+            meta = copy_protobuf_message(batch.batch_metadata)
             meta.session, meta.sequence = state.session, self._next_sequence
             self._next_sequence += 1
             data.append(encode_command(Command(event_batch=meta), batch.packets))

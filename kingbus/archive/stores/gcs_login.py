@@ -22,7 +22,7 @@ from google.auth.exceptions import DefaultCredentialsError, GoogleAuthError, Tra
 from google.auth.transport.requests import Request
 
 from kingbus.archive.errors import ArchiveStorageError
-from kingbus.archive.stores.time_limits import CONNECT_SECONDS_MAX, READ_SECONDS_MAX, REREAD_SECONDS
+from kingbus.archive.store import CONNECT_SECONDS_MAX, READ_SECONDS_MAX, REREAD_SECONDS
 from kingbus.base.files import regular_file_exists
 from kingbus.base.inputs.archive_locations import find_gcs_emulator
 from kingbus.base.inputs.reasons import describe_connection_failure

@@ -165,7 +165,7 @@ def require_usable_bucket(config: Config) -> None:
         return
     from kingbus.archive.errors import ArchiveStorageError
     from kingbus.archive.node.wiring import create_archive_store
-    from kingbus.archive.stores.write_test import write_test_object
+    from kingbus.archive.store import write_test_object
     from kingbus.daemon.config.credentials import read_credentials
     from kingbus.daemon.startup.options import NodeOptions
     from kingbus.setup.folder.site import SetupError

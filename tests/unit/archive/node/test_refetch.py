@@ -10,8 +10,8 @@ from kingbus.archive.files.file_stream import BinlogFileToPacketConverter, creat
 from kingbus.archive.node.memory import ArchiveMemory, Remembered
 from kingbus.archive.node.owed import OwedFile
 from kingbus.archive.node.refetch import FileNotAtSourceError, OwedBytes, SourceFileReader
+from kingbus.archive.store import write_test_object
 from kingbus.archive.stores.directory import DirectoryStore
-from kingbus.archive.stores.write_test import write_test_object
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.header import BINLOG_FILE_MAGIC

@@ -18,7 +18,6 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
-from kingbus.archive.stores import azure_connection
 from kingbus.archive.stores.azure import AzureStore
 from tests.support.certificates import certificate, certificate_of_plain_authority
 
@@ -85,7 +84,7 @@ def azure(monkeypatch: pytest.MonkeyPatch) -> Iterator[Playback]:
     for name in [each for each in os.environ if each.startswith(("AZURE_", "IDENTITY_", "MSI_"))]:
         monkeypatch.delenv(name)
     monkeypatch.setenv("AZURE_STORAGE_SAS_TOKEN", SAS)
-    monkeypatch.setattr(azure_connection, "RETRY_PAUSE_SECONDS", 0)
+    monkeypatch.setattr("kingbus.archive.stores.azure.RETRY_PAUSE_SECONDS", 0)
     with playing() as playback:
         yield playback
 
@@ -144,7 +143,7 @@ def test_a_failure_is_named_without_the_signature(
 
 
 def test_a_silent_store_is_asked_twice(azure: Playback, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(azure_connection, "READ_SECONDS_MAX", 0.5)
+    monkeypatch.setattr("kingbus.archive.stores.azure.READ_SECONDS_MAX", 0.5)
     azure.answers = [SILENCE]
     with pytest.raises(ArchiveStorageError, match="no answer in time"):
         azure.store().get("key", 0, 3)

@@ -25,10 +25,10 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
+from kingbus.archive.store import SDK_REQUEST_ATTEMPTS
 from kingbus.archive.stores.gcs import CHUNK_UNIT_BYTES as UNIT
 from kingbus.archive.stores.gcs import GcsStore
 from kingbus.archive.stores.gcs_login import Access, choose_access
-from kingbus.archive.stores.time_limits import SDK_REQUEST_ATTEMPTS
 from tests.support.certificates import certificate_of_plain_authority
 from tests.support.emulators import fake_gcs
 
@@ -422,7 +422,7 @@ def test_no_secret_is_in_an_error_or_a_log(
 def test_a_silent_store_or_token_endpoint_is_given_up(
     tmp_path: Path, private_key: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for module in ("gcs_connection", "gcs_login"):
+    for module in ("gcs", "gcs_login"):
         monkeypatch.setattr(f"kingbus.archive.stores.{module}.READ_SECONDS_MAX", 0.5)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         endpoint = f"http://127.0.0.1:{silent.getsockname()[1]}"

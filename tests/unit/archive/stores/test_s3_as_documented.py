@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 
 from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError
-from kingbus.archive.stores import s3, s3_connection
+from kingbus.archive.stores import s3
 from kingbus.archive.stores.s3 import S3Store
 from kingbus.base.security.secrets import Secret
 from tests.support.s3_proxy import CONFLICT, DENIED, Asked, Refusal, S3Proxy
@@ -120,7 +120,7 @@ def test_interrupted_s3_download_is_resumed(proxy: S3Proxy, prefix: str) -> None
 
 def test_stalled_s3_download_is_resumed(proxy: S3Proxy, prefix: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The connection stays open, and nothing more comes."""
-    monkeypatch.setattr(s3_connection, "READ_SECONDS_MAX", 0.2)
+    monkeypatch.setattr(s3, "READ_SECONDS_MAX", 0.2)
     store = store_at(proxy, prefix)
     store.put("files/one", b"0123456789")
     proxy.stall_seconds = 1.0

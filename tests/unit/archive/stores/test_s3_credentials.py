@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kingbus.archive.errors import ArchiveStorageError
-from kingbus.archive.stores import s3_connection
+from kingbus.archive.stores import s3
 from kingbus.archive.stores.s3 import S3Store
 from kingbus.base.security.secrets import Secret
 from tests.support.role_credentials import SESSION_TOKEN, RoleCredentials
@@ -119,7 +119,7 @@ def test_a_renewed_credentials_file_is_used_for_the_next_request(
         assert tokens() == {"two"}
 
     # Credentials that were not available at the change are tried again without another change.
-    monkeypatch.setattr(s3_connection, "REREAD_SECONDS", 0)
+    monkeypatch.setattr(s3, "REREAD_SECONDS", 0)
     file.unlink()
     assert tokens() == {"two"}
     variable = "AWS_CONTAINER_CREDENTIALS_FULL_URI"

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from botocore.validate import validate_parameters
 
-from kingbus.archive.stores.s3_connection import S3ClientProvider
+from kingbus.archive.stores.s3 import S3ClientProvider
 from kingbus.base.security.secrets import Secret
 from tests.support.manual import REFERENCE, block
 

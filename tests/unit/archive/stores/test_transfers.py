@@ -12,7 +12,7 @@ import pytest
 
 from kingbus.archive.errors import ArchiveStorageError, DamagedObjectError
 from kingbus.archive.files.chunks import read_with_retry_on_damage
-from kingbus.archive.stores import s3_connection
+from kingbus.archive.stores import s3
 from kingbus.archive.stores.s3 import S3Store
 from kingbus.base.security.secrets import Secret
 
@@ -112,7 +112,7 @@ def test_a_truncated_response_is_a_store_error(store: S3Store, how: str) -> None
 def test_upload_survives_a_pause_longer_than_the_connect_timeout(
     store: S3Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(s3_connection, "CONNECT_SECONDS_MAX", PAUSE_SECONDS / 2)
+    monkeypatch.setattr(s3, "CONNECT_SECONDS_MAX", PAUSE_SECONDS / 2)
     more_than_the_buffers = bytes(16 << 20)
     store.put("open/one", more_than_the_buffers)
     assert store.start_upload("files/one").put(more_than_the_buffers)
