@@ -7,7 +7,7 @@
 | `files/` | what an archive holds, and how that is written and read |
 | `stores/` | the kinds of store, and the encryption around them |
 | `node/` | the tasks and routes of a node that has an archive |
-| `backups/` | what a backup of a database says about itself |
+| `backup_contents` | what a backup of a database says about itself |
 | `imports/` | an archive made from files |
 | `restore/` | a new cluster's first log, made from an archive |
 | `commands/` | `kingbus archive`, `kingbus backup` and `kingbus storage restore` |

@@ -44,7 +44,7 @@ def note(
 
 
 def _read_backup_gtids(backup: Path | None) -> str:
-    from kingbus.archive.backups.metadata import read_backup_metadata
+    from kingbus.archive.backup_contents import read_backup_metadata
 
     assert backup is not None
     state = read_backup_metadata(backup)

@@ -45,7 +45,7 @@ from kingbus.recover.commands.options import (
 )
 
 if TYPE_CHECKING:
-    from kingbus.archive.backups.metadata import BackupContents
+    from kingbus.archive.backup_contents import BackupContents
     from kingbus.mysql.binlog.gtid import GtidSet
     from kingbus.recover.run.planning import RecoveryOptions
     from kingbus.recover.run.runner import PointInTimeRecovery
@@ -546,7 +546,7 @@ def _read_backup_from_options(gtids: str | None, backup: Path | None, *, counts:
     """Return the GTID set and other metadata of the backup that a recovery starts from, taken from --backup-gtids or
     read from the --backup path. Return None if neither option is given.
     """
-    from kingbus.archive.backups.metadata import BackupContents, read_backup_metadata
+    from kingbus.archive.backup_contents import BackupContents, read_backup_metadata
 
     if gtids is not None and backup is not None:
         raise UsageError("give --backup-gtids or --backup, not both")

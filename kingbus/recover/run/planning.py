@@ -14,7 +14,7 @@ from itertools import islice
 from typing import Final, cast
 
 from kingbus.admin.api.client import AdminClient
-from kingbus.archive.backups.metadata import BackupContents
+from kingbus.archive.backup_contents import BackupContents
 from kingbus.base.api_types import BeginRecovery, PlanRecovery, RecoveryPlanData
 from kingbus.base.inputs.addresses import Address
 from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, format_gtid_set, gtid_set_flavor, iter_gtid_strings

@@ -6,7 +6,7 @@ import sqlite3
 from collections.abc import Callable
 from dataclasses import replace
 
-from kingbus.archive.backups.metadata import BackupContents
+from kingbus.archive.backup_contents import BackupContents
 from kingbus.base.api_types import RecoveryPlanData
 from kingbus.base.errors import KingbusError, UnacceptedRiskError
 from kingbus.mysql.binlog.gtid import GtidSet

@@ -7,7 +7,7 @@ With any warning, the command refuses, or does not claim that the data is exactl
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
-from kingbus.archive.backups.metadata import DUMP_MAY_HAVE_LATER_CHANGES_WARNING, BackupContents
+from kingbus.archive.backup_contents import DUMP_MAY_HAVE_LATER_CHANGES_WARNING, BackupContents
 from kingbus.base.api_types import RecoveryPlanData, SyncerStatusData
 from kingbus.base.inputs.units import parse_time
 from kingbus.base.texts import escape_and_truncate

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from kingbus.admin.api.client import AdminClient
-from kingbus.archive.backups.metadata import BackupContents
+from kingbus.archive.backup_contents import BackupContents
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.security.secrets import Secret
 from kingbus.mysql.binlog.gtid import GtidSet

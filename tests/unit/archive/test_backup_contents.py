@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 import zstandard
 
-from kingbus.archive.backups import metadata as plan_backup
-from kingbus.archive.backups.metadata import BackupContents, BackupError, parse_backup_text, read_backup_metadata
+from kingbus.archive import backup_contents as plan_backup
+from kingbus.archive.backup_contents import BackupContents, BackupError, parse_backup_text, read_backup_metadata
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.statements.statement import QualifiedTableName
 
