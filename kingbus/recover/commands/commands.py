@@ -139,6 +139,7 @@ def plan(
     from kingbus.recover.run import checks
     from kingbus.recover.run.migrations import MigrationFindings, find_migrations_affected_by_skipping
     from kingbus.recover.run.planning import (
+        determine_recovery_table_filter,
         find_gtid_gaps,
         is_restored_anew,
         plan_request_fields_for_backup,
@@ -146,7 +147,6 @@ def plan(
         reject_unexplained_gtid_gaps,
         request_recovery_plan,
     )
-    from kingbus.recover.run.scope import determine_recovery_table_filter
     from kingbus.recover.run.selection import related_tables_added_message
     from kingbus.recover.run.verification import make_is_table_recovered_predicate
     from kingbus.recover.run.warnings import backup_position_warnings, gtid_gap_warnings, recovery_target_warnings
@@ -396,6 +396,7 @@ def _instructions_to_copy_tables_back(
     the restored server back to the source, and separately the cautions among them. Without --only, there
     are only cautions.
     """
+    from kingbus.recover.run.checks import format_first_names
     from kingbus.recover.run.copy_back import (
         build_copy_back_commands,
         list_copy_back_warnings,
@@ -403,7 +404,6 @@ def _instructions_to_copy_tables_back(
         select_renames_for_copy_back,
         warn_of_rounding,
     )
-    from kingbus.recover.run.evidence import format_first_names
 
     cautions, channel, only = list(recovery.cautions), options.channel, options.table_patterns
     floats = server.list_tables_with_float_columns()
@@ -506,7 +506,7 @@ def _print_comparison_summary(recovery: PointInTimeRecovery) -> None:
 
 
 def _print_recovered_tables(recovery: PointInTimeRecovery) -> None:
-    from kingbus.recover.run.evidence import format_first_names
+    from kingbus.recover.run.checks import format_first_names
 
     print_stdout(f"Recovered tables: {format_first_names(recovery.recovered) or 'none exists at that end'}.")
     if recovery.behind:

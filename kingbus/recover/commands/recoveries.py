@@ -82,8 +82,8 @@ def begin(
         PLAN_REQUEST_SECONDS_MAX,
         reject_unexplained_gtid_gaps,
         request_recovery_plan,
+        validate_filter_for_manual_setup,
     )
-    from kingbus.recover.run.scope import validate_filter_for_manual_setup
     from kingbus.recover.run.warnings import skipped_transaction_warnings
 
     login = None

@@ -16,7 +16,7 @@ from kingbus.mysql.statements.statement import CHANGE_KIND_DDL, QualifiedTableNa
 from kingbus.recover.mistakes.finding import search_binlog
 from kingbus.recover.mistakes.history import StoredBinlogApiClient, format_table_search_parameter
 from kingbus.recover.plan.roll_forward import find_missing_gtids
-from kingbus.recover.run.evidence import format_first_names
+from kingbus.recover.run.checks import format_first_names
 from kingbus.recover.run.selection import format_only_option, is_table_selected
 from kingbus.recover.run.target import RestoredServer
 from kingbus.recover.run.warnings import relay_behind_source_warning

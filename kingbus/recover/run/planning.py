@@ -1,6 +1,7 @@
 """Asks the relay for the plan of a point-in-time recovery (the binlog range that a restored server must replay), and
 determines which transactions the server must skip. Before the recovery applies anything, it checks that the gaps in the
-server's GTID set really describe its data.
+server's GTID set really describe its data. For `--only`, it determines which tables must be recovered, and passes what
+the relay and the server say to the checks in `selection`.
 
 A recovery leaves records in the cluster: the transactions that it skipped, and its table filter. An unfinished one also
 leaves its replication setup at the server. All of that outlives the loading of another backup, but then describes data
@@ -8,25 +9,27 @@ that is gone. It is disregarded only on evidence (`is_restored_anew`), because i
 recovery.
 """
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, cast
 
 from kingbus.admin.api.client import AdminClient
 from kingbus.archive.backup_contents import BackupContents
-from kingbus.base.api_types import BeginRecovery, PlanRecovery, RecoveryPlanData
+from kingbus.base.api_types import BeginRecovery, OnlyData, PlanRecovery, RecoveryPlanData
 from kingbus.base.inputs.addresses import Address
+from kingbus.base.inputs.table_patterns import TablePatterns
+from kingbus.base.texts import quote_shell_word
 from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, format_gtid_set, gtid_set_flavor, iter_gtid_strings
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB, MYSQL
 from kingbus.mysql.servers.dialect import quoted
+from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.recover.mistakes.history import StoredBinlogApiClient
 from kingbus.recover.plan.left_out import compress_gtid_text, encode_gtids_for_request, split_into_single_gtids_if_few
 from kingbus.recover.plan.left_out import named as names_of
 from kingbus.recover.plan.roll_forward import find_missing_gtids, parse_single_gtid
-from kingbus.recover.run import checks
+from kingbus.recover.run import checks, selection
 from kingbus.recover.run.samples import find_provably_unapplied_gtids
-from kingbus.recover.run.scope import RecoveryTableFilter, determine_recovery_table_filter
 from kingbus.recover.run.target import RestoredServer
 from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus
 
@@ -82,6 +85,8 @@ class RecoveryPlanner:
         """The patterns of the tables to recover: those given with `--only`, plus the tables that the recovery has added
         because renames or foreign keys require them.
         """
+        self.scope: RecoveryTableFilter | None = None
+        """The table filter that `determine_table_scope` has found, or None if all tables are recovered."""
         self.earlier: GtidSet | None = None
         """The GTIDs that an earlier, interrupted recovery of this server skipped, or None if they are unknown."""
         self.is_anew = False
@@ -148,8 +153,11 @@ class RecoveryPlanner:
         first = parse_single_gtid(next(iter_gtid_strings(gtids)))
         return bool(self.history.find_oldest_in_gtid_set(first, limit=1)[0])
 
-    def determine_table_scope(self, status: RestoredServerStatus, plan: RecoveryPlanData) -> RecoveryTableFilter | None:
-        return determine_recovery_table_filter(
+    def is_table_recovered(self, table: QualifiedTableName) -> bool:
+        return self.scope is None or selection.is_table_selected(self.scope.table_patterns, table)
+
+    def determine_table_scope(self, status: RestoredServerStatus, plan: RecoveryPlanData) -> None:
+        self.scope = determine_recovery_table_filter(
             self.only,
             plan,
             self.request_plan,
@@ -305,3 +313,149 @@ def _goes_beyond(gtids: GtidSet, other: GtidSet) -> bool:
     """Tell whether `gtids` has a later transaction than `other`, of a server that is in both."""
     ends = {(uuid, tag): last for uuid, tag, _, last in other.runs()}
     return any(last > ends.get((uuid, tag), last) for uuid, tag, _, last in gtids.runs())
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecoveryTableFilter:
+    """The table filter of a partial recovery (`--only`). After the GTID set `filter_start_gtids`, the restored server
+    receives only the changes to tables that match `table_patterns`.
+    """
+
+    table_patterns: TablePatterns
+    filter_start_gtids: GtidSet
+    filter_effects: OnlyData
+    added_patterns: Sequence[str] = ()
+    """The table patterns that were added to the operator's `--only` list, because renames or foreign keys require those
+    tables.
+    """
+    warnings: list[str] = field(default_factory=list)
+
+
+def determine_recovery_table_filter(
+    only: Sequence[str],
+    plan: RecoveryPlanData,
+    plan_with: Callable[[PlanRecovery], RecoveryPlanData],
+    *,
+    left_out: GtidSet,
+    target: RestoredServer | None,
+    server_uuid: str,
+    channel: str,
+    leaving_out: str = selection.SKIP_GTID_HINT_PREFIX,
+    may_add: bool = True,
+    is_anew: bool = False,
+) -> RecoveryTableFilter | None:
+    """Determine which tables a recovery with `--only` applies, adding the tables that renames and foreign keys require.
+    Return None if all tables are recovered.
+
+    Nothing is changed. Raises RestoredServerError if the tables cannot be recovered separately. `is_anew` says that the
+    server has got a backup since any earlier recovery.
+    """
+    start = GtidSet.parse(plan["from"])
+    reseeded = f"kingbus source reseeded {server_uuid}"
+    reseeded += f" --channel {quote_shell_word(channel)}" if channel else ""
+    record = plan["filtered_at"].get(server_uuid)
+    if may_add and selection.is_filter_outdated(plan, server_uuid, is_anew=is_anew):
+        record = None
+    added = selection.patterns_added_by_earlier_run(record, only, start) if may_add else []
+    since = selection.filter_start_gtids(record, [*only, *added], start, reseeded=reseeded)
+    if not only:
+        return None
+
+    def surveyed() -> OnlyData:
+        # Scan the binlog from where the first run of this recovery began, so that a repeated run ends with the same
+        # warnings.
+        fields: PlanRecovery = {"backup_gtids": format_gtid_set(since), "only": [*only, *added]}
+        found = plan_with({**fields, "search": True})["only"]
+        assert found is not None
+        return found
+
+    survey = plan["only"] if since == start and plan["only"] else surveyed()
+    patterns = TablePatterns.from_patterns([*only, *added], survey["ignores_case"])
+    tables = target.list_user_tables_and_sequences() if target is not None else None
+    keys = target.list_foreign_keys() if target is not None else []
+    # Run some checks of the table list only in the first run of a recovery. After an interrupted run, tables may have
+    # been dropped or skipped, which would make those checks fail wrongly.
+    is_first = since == start
+    # Extend the `--only` list by the tables that renames or foreign keys tie to the listed tables. Repeat until nothing
+    # is added, because an added table may have such ties too.
+    while (
+        is_first
+        and may_add
+        and (
+            new := selection.list_names_to_add_to_filter(patterns, survey, tables)
+            or selection.list_related_table_patterns(patterns, keys, tables or ())
+            or selection.parent_tables_of_future_foreign_keys(patterns, survey, tables or ())
+        )
+    ):
+        added = [*added, *new]
+        survey = surveyed()
+        patterns = TablePatterns.from_patterns([*only, *added], survey["ignores_case"])
+    if target is not None and tables is not None:
+        if is_first:
+            later = selection.tables_renamed_after_target_time(survey) if may_add else []
+            selection.require_each_pattern_matches_table(patterns, survey, tables, later)
+            selection.require_rename_schemas_exist(added, survey, target.read_schema_collations())
+        selection.reject_foreign_keys_across_filter(
+            patterns, keys, selection.list_related_table_patterns(patterns, keys, tables)
+        )
+    again = "" if is_first else selection.restore_backup_again_hint(reseeded)
+    selection.check_renames_within_filter(patterns, survey, left_out, again=again)
+    selection.require_transactions_filterable(survey, start, left_out, only=only, leaving_out=leaving_out)
+    warnings = list(selection.list_skipped_change_warnings(survey, start, left_out))
+    if survey.get("checksum_tables"):
+        triggered = target.list_views_and_trigger_tables() if target is not None else set()
+        warnings += selection.reject_triggers_on_checksum_table(survey, tables or (), triggered)
+    if is_first and tables is not None:
+        warnings += selection.warn_of_unused_exclusions(patterns, tables)
+    if target is None:
+        warnings.append(
+            "without --target, the patterns of --only and the foreign keys are not checked against a restored server"
+        )
+    return RecoveryTableFilter(
+        table_patterns=patterns,
+        filter_start_gtids=since,
+        filter_effects=survey,
+        added_patterns=added,
+        warnings=warnings,
+    )
+
+
+def validate_filter_for_manual_setup(
+    only: Sequence[str],
+    plan_with: Callable[[PlanRecovery], RecoveryPlanData],
+    *,
+    target: RestoredServer,
+    status: RestoredServerStatus,
+    channel: str,
+) -> list[str]:
+    """Check that the tables in `only` can be recovered separately on a restored server whose replication the operator
+    sets up by hand, and return warnings.
+
+    The check starts from the server's own GTID set rather than from a backup, because the server will request every
+    transaction that this set lacks.
+    """
+    start = status.replicated_gtids
+    if status.user_table_count and not start:
+        raise RestoredServerError(
+            "the server has tables, but no GTID set for their content, so the relay cannot tell where to start",
+            hint="set the server's GTID set to that of the backup, or use kingbus recover run with --backup",
+        )
+    plan = plan_with({"backup_gtids": format_gtid_set(start), "only": list(only)})
+    if not plan["complete"]:
+        raise RestoredServerError(
+            "the restored server lacks transactions that are in neither log nor archive, so the "
+            "relay cannot supply them",
+            hint="restore a later backup",
+        )
+    scope = determine_recovery_table_filter(
+        only,
+        plan,
+        plan_with,
+        left_out=GtidSet(),
+        target=target,
+        server_uuid=status.identity,
+        channel=channel,
+        leaving_out="use kingbus recover run with --without",
+        may_add=False,
+    )
+    return scope.warnings if scope else []

@@ -31,12 +31,12 @@ from kingbus.recover.run.planning import (
     PLAN_REQUEST_SECONDS_MAX,
     RecoveryOptions,
     RecoveryPlanner,
+    RecoveryTableFilter,
     gtids_lost_in_source_change,
     plan_request_fields_for_backup,
     recorded_skipped_gtids,
     reject_unexplained_gtid_gaps,
 )
-from kingbus.recover.run.scope import RecoveryTableFilter
 from kingbus.recover.run.steps import NextRecoveryStep, RecoveryReplicationStage
 from kingbus.recover.run.target import RestoredServer
 from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus
@@ -142,21 +142,22 @@ class PointInTimeRecovery:
         error = checks.missing_commits_before_target_error(plan)
         if error is not None and not self.options.may_end_at_last_received:
             raise error
-        scope = self.planner.determine_table_scope(status, plan)
+        self.planner.determine_table_scope(status, plan)
+        scope = self.planner.scope
         if scope is not None and scope.added_patterns:
             self.report(selection.related_tables_added_message(scope.added_patterns))
             self.planner.only = [*self.planner.only, *scope.added_patterns]
             plan = self.planner.request_plan_from_gtids(status, start)
         if not self.options.accepts_dependent_changes:
             warnings.reject_dependent_transactions(plan)
-        self.verification.reject_migrations_broken_by_skipping(plan, scope)
+        self.verification.reject_migrations_broken_by_skipping(plan)
         if find_missing_gtids(start, GtidSet.parse(plan["end"])):
             self._resolve_relay_addresses(plan["addresses"])
-        self.verification.compare_sample_rows_before_recovery(status, plan, scope, start=start, backup=backup)
+        self.verification.compare_sample_rows_before_recovery(status, plan, start=start, backup=backup)
         self._report_plan_and_warnings(plan)
         self.verification.report_and_keep_warnings(*(scope.warnings if scope else ()))
         self._in_memory = status.memory_tables
-        if self.verification.warn_of_emptied_tables(status, scope, start):
+        if self.verification.warn_of_emptied_tables(status, start):
             adopting = checks.reset_binlog_and_gtids_statements(status, start)
         self.verification.refuse_if_in_doubt(plan)
         self._record_table_filter(status, plan, scope)
@@ -176,7 +177,7 @@ class PointInTimeRecovery:
                 # binlog, because the relay allows only a few such users at a time.
                 self._delete_recovery_users(self._users - {replication.user})
         self._detach_and_verify_target_gtids(status, GtidSet.parse(plan["end"]))
-        self.verification.verify_data_after_recovery(plan, scope, start)
+        self.verification.verify_data_after_recovery(plan, start)
         self._record_recovered_tables(scope)
         return plan
 

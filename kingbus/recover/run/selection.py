@@ -19,7 +19,7 @@ from kingbus.mysql.servers.foreign_keys import HIDDEN_FOREIGN_KEY_RULE, ForeignK
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.recover.plan.roll_forward import SKIPPED_GTIDS_LISTED_MAX, find_missing_gtids, parse_single_gtid
-from kingbus.recover.run.evidence import NAMES_IN_MESSAGE_MAX, format_first_names
+from kingbus.recover.run.checks import NAMES_IN_MESSAGE_MAX, format_first_names
 from kingbus.recover.run.target_status import RestoredServerError
 from kingbus.relay.filtering.refusals import parse_filter_refusal, replace_tables_option_name
 

@@ -17,7 +17,7 @@ from kingbus.recover.mistakes.log.found import BinlogSearchResult, is_logged_aft
 from kingbus.recover.mistakes.row_files import KEYS_FILE_SUFFIX
 from kingbus.recover.plan.dependence import INDIRECT_STATEMENT_KIND
 from kingbus.recover.plan.roll_forward import find_missing_gtids
-from kingbus.recover.run import checks, evidence, mistakes, samples, selection, warnings
+from kingbus.recover.run import checks, mistakes, samples, warnings
 from kingbus.recover.run.migrations import (
     MigrationFindings,
     find_migrations_affected_by_skipping,
@@ -25,13 +25,8 @@ from kingbus.recover.run.migrations import (
 )
 from kingbus.recover.run.planning import RecoveryPlanner
 from kingbus.recover.run.samples import RowSampleResult, require_sampled_rows_match_gtids
-from kingbus.recover.run.scope import RecoveryTableFilter
 from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus
 from kingbus.recover.search.question import transactions
-
-
-def make_is_table_recovered_predicate(scope: RecoveryTableFilter | None) -> Callable[[QualifiedTableName], bool]:
-    return lambda table: scope is None or selection.is_table_selected(scope.table_patterns, table)
 
 
 class RecoveryVerifier:
@@ -101,35 +96,35 @@ class RecoveryVerifier:
         """
         target, holds_dump = self._target, False
         tables = target.list_user_tables() if named.tables or named.schemas else set()
-        evidence.require_backup_schemas_exist(named.schemas, {table.schema for table in tables}, backup)
+        checks.require_backup_schemas_exist(named.schemas, {table.schema for table in tables}, backup)
         if named.tables:
-            names = evidence.match_dumped_table_names(named.tables, tables)
-            evidence.require_dumped_tables_exist(named.tables, names, backup)
+            names = checks.match_dumped_table_names(named.tables, tables)
+            checks.require_dumped_tables_exist(named.tables, names, backup)
             for table, rows in named.tables.items():
                 if rows is not None:
-                    evidence.require_row_count_matches_dump(table, rows, target.count_rows(names[table]), backup)
+                    checks.require_row_count_matches_dump(table, rows, target.count_rows(names[table]), backup)
             for kind, count in named.stored_program_counts.items():
-                evidence.require_all_dumped_stored_programs(kind, count, target.count_stored_programs(kind), backup)
+                checks.require_all_dumped_stored_programs(kind, count, target.count_stored_programs(kind), backup)
             self.is_compared, holds_dump = True, len(names) == len(tables)
         if not resets:
             return
         own = status.locally_written_gtids
         is_untouched = not holds_dump and target.gtids_changed_no_user_data(own, status.executed)
-        if not evidence.may_reset_binlog(status, backup, holds_dump=holds_dump, is_untouched=is_untouched):
+        if not checks.may_reset_binlog(status, backup, holds_dump=holds_dump, is_untouched=is_untouched):
             self.report_and_keep_warnings(
-                evidence.require_gtid_discard_confirmed(status, self._options.discardable_gtids), is_accepted=True
+                checks.require_gtid_discard_confirmed(status, self._options.discardable_gtids), is_accepted=True
             )
-        elif evidence.is_server_older_than_backup(status, backup) and not holds_dump:
+        elif checks.is_server_older_than_backup(status, backup) and not holds_dump:
             self.report_and_keep_warnings(warnings.older_backup_warning(status.executed.subtract(own)))
 
-    def reject_migrations_broken_by_skipping(self, plan: RecoveryPlanData, scope: RecoveryTableFilter | None) -> None:
+    def reject_migrations_broken_by_skipping(self, plan: RecoveryPlanData) -> None:
         """Check the schema changes and backfills that ran after the transactions which the recovery skips.
 
         Raise KingbusError if such a migration may miss or damage the rows that skipping those transactions preserves.
         With `--accept-dependent`, only warn.
         """
         self.migrations = find_migrations_affected_by_skipping(
-            self._history, self._target, plan, self._planner.left_out, make_is_table_recovered_predicate(scope)
+            self._history, self._target, plan, self._planner.left_out, self._planner.is_table_recovered
         )
         for found, hint in (
             (self.migrations.lossy_type_changes, "to apply it: --accept-dependent. To end there instead: --before {}"),
@@ -160,17 +155,11 @@ class RecoveryVerifier:
         return is_clear and self.of_mistake.compared_row_count > 0
 
     def compare_sample_rows_before_recovery(
-        self,
-        status: RestoredServerStatus,
-        plan: RecoveryPlanData,
-        scope: RecoveryTableFilter | None,
-        *,
-        start: GtidSet,
-        backup: GtidSet,
+        self, status: RestoredServerStatus, plan: RecoveryPlanData, *, start: GtidSet, backup: GtidSet
     ) -> None:
         if not start:
             return
-        sample = self.at_start = self._compare_sample_rows(plan, scope, start)
+        sample = self.at_start = self._compare_sample_rows(plan, start)
         is_resumed = checks.has_interrupted_recovery(status)
         # Refuse a server whose rows contradict its GTID set, except when resuming an interrupted recovery (the operator
         # may have repaired rows by hand) or when the backup has changes that a failover skipped.
@@ -184,9 +173,7 @@ class RecoveryVerifier:
                 "show whether an earlier recovery applied them or the backup was loaded again afterwards"
             )
 
-    def warn_of_emptied_tables(
-        self, status: RestoredServerStatus, scope: RecoveryTableFilter | None, start: GtidSet
-    ) -> bool:
+    def warn_of_emptied_tables(self, status: RestoredServerStatus, start: GtidSet) -> bool:
         """Warn about tables that a physical backup leaves empty: MEMORY tables, and non-InnoDB tables after CLONE.
         Return whether the server has GTIDs of its own after its MEMORY tables were opened.
 
@@ -211,22 +198,20 @@ class RecoveryVerifier:
             ),
         ):
             if start and not self.is_compared:
-                listed = list(filter(make_is_table_recovered_predicate(scope), empty))
+                listed = list(filter(self._planner.is_table_recovered, empty))
                 self.report_and_keep_warnings(*warnings.emptied_table_warnings(listed, why))
         if not status.memory_tables:
             return False
         return bool(replace(status, executed=self._target.read_executed_gtids()).locally_written_gtids)
 
-    def verify_data_after_recovery(
-        self, plan: RecoveryPlanData, scope: RecoveryTableFilter | None, start: GtidSet
-    ) -> None:
+    def verify_data_after_recovery(self, plan: RecoveryPlanData, start: GtidSet) -> None:
         """Check the restored server's data once it has reached the recovery's target, and collect warnings about any
         differences from the binlog.
         """
         self._warn_of_unlogged_effects_and_xa(plan)
         if find_missing_gtids(start, GtidSet.parse(plan["end"])):
-            self._compare_sample_rows_after_recovery(plan, scope)
-        self._verify_unwanted_changes_absent(plan, scope)
+            self._compare_sample_rows_after_recovery(plan)
+        self._verify_unwanted_changes_absent(plan)
         if start and not self.at_start.compared_row_count:
             self._report(warnings.NO_ROWS_COMPARED_NOTE)
 
@@ -236,7 +221,7 @@ class RecoveryVerifier:
         """
         try:
             if changes := plan.get("left_out_tables"):
-                children = evidence.tables_possibly_changed_by_cascades(
+                children = checks.tables_possibly_changed_by_cascades(
                     changes, self._target.list_child_modifying_foreign_keys()
                 )
                 self.warnings += warnings.foreign_key_cascade_warnings(children)
@@ -249,7 +234,7 @@ class RecoveryVerifier:
         except ServerError as error:
             self.warnings.append(f"the check for prepared XA transactions failed: {error}")
 
-    def _verify_unwanted_changes_absent(self, plan: RecoveryPlanData, scope: RecoveryTableFilter | None) -> None:
+    def _verify_unwanted_changes_absent(self, plan: RecoveryPlanData) -> None:
         """Verify that the restored server has applied neither the skipped transactions nor the transaction named by
         `--before`, by looking up the rows that those transactions changed. Any doubt is added to `warnings`.
         """
@@ -259,7 +244,7 @@ class RecoveryVerifier:
         check = mistakes.RecoveredRowsCheck(
             self._history,
             self._target,
-            make_is_table_recovered_predicate(scope),
+            self._planner.is_table_recovered,
             has_backup=bool(plan["from"]),
             precedes=self._is_backup_older_than,
         )
@@ -292,9 +277,7 @@ class RecoveryVerifier:
         has_file = backup is not None and bool(backup.file_modified_at)
         return has_file or (unapplied is not None and not is_logged_after(unapplied, transaction))
 
-    def _compare_sample_rows(
-        self, plan: RecoveryPlanData, scope: RecoveryTableFilter | None, at: GtidSet
-    ) -> RowSampleResult:
+    def _compare_sample_rows(self, plan: RecoveryPlanData, at: GtidSet) -> RowSampleResult:
         """Compare a sample of the restored server's rows with the values that the binlog shows for them at the GTID set
         `at`.
 
@@ -304,11 +287,10 @@ class RecoveryVerifier:
         has_left_out = find_missing_gtids(at, self._planner.left_out) != self._planner.left_out
         changes = plan["left_out_tables"].values() if has_left_out else ()
         spared = {name.casefold() for names in changes for name in names}
-        is_listed = make_is_table_recovered_predicate(scope)
 
         def is_wanted(table: QualifiedTableName) -> bool:
             names = (table, QualifiedTableName(table.schema, ALL_TABLES), QualifiedTableName(ALL_TABLES, ALL_TABLES))
-            return is_listed(table) and spared.isdisjoint(str(name).casefold() for name in names)
+            return self._planner.is_table_recovered(table) and spared.isdisjoint(str(name).casefold() for name in names)
 
         self._target.clear_definition_cache()
         try:
@@ -319,13 +301,13 @@ class RecoveryVerifier:
             )
             return RowSampleResult()
 
-    def _compare_sample_rows_after_recovery(self, plan: RecoveryPlanData, scope: RecoveryTableFilter | None) -> None:
+    def _compare_sample_rows_after_recovery(self, plan: RecoveryPlanData) -> None:
         """After the recovery, warn if sampled rows of the restored server differ from the values that the binlog shows
         for the recovery's end point.
 
         The first changes after that point are usually the unwanted transactions, so this also reveals a backup that
         already contained them.
         """
-        self.at_end = self._compare_sample_rows(plan, scope, GtidSet.parse(plan["end"]))
+        self.at_end = self._compare_sample_rows(plan, GtidSet.parse(plan["end"]))
         if self.at_end.differ:
             self.warnings.append(f"at the end, {self.at_end.difference_summary}")

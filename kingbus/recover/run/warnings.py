@@ -15,7 +15,7 @@ from kingbus.mysql.binlog.gtid import GtidSet, abbreviate_gtid_set, format_gtid_
 from kingbus.mysql.statements.statement import CHANGE_KIND_DDL, QualifiedTableName
 from kingbus.recover.plan.dependence import ANY_TABLE
 from kingbus.recover.plan.left_out import has_too_many_gtids_to_list, named
-from kingbus.recover.run.evidence import GTID_SET_CHARS_MAX, format_first_names
+from kingbus.recover.run.checks import GTID_SET_CHARS_MAX, format_first_names
 from kingbus.recover.run.target_status import RestoredServerError
 
 RELAY_LAG_WARNING_THRESHOLD_SECONDS: Final = 5

@@ -16,9 +16,8 @@ from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.mysql.binlog.gtid import GtidSet, format_gtid
 from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition, is_mariadb_domain_server_key
 from kingbus.recover.search.commit_times import MICROSECONDS_PER_SECOND
-from kingbus.recover.search.cutoff_warnings import RecoveryCutoffWarningBuilder
 from kingbus.recover.search.file_scan import BinlogFileBatchCursor, batch_has_transaction_start
-from kingbus.recover.search.time_search import CommitTimeSearch
+from kingbus.recover.search.time_search import CommitTimeSearch, RecoveryCutoffWarningBuilder
 from kingbus.relay.log.log_end import BinlogStopPosition
 from kingbus.relay.log.served_batch import DecodedEventBatch
 from kingbus.relay.log.served_rows import ReadableBinlog, decode_cached_gtid_set

@@ -26,9 +26,9 @@ from kingbus.mysql.statements.statement import (
     SYSTEM_SCHEMAS_SQL,
     QualifiedTableName,
 )
-from kingbus.recover.mistakes.comparison import values_identical_sql
 from kingbus.recover.mistakes.errors import UndoRefusedError
 from kingbus.recover.mistakes.log.mistakes import UnwantedTransactions
+from kingbus.recover.mistakes.lookups import values_identical_sql
 from kingbus.recover.mistakes.table_structures import SchemaReader, TableStructure
 from kingbus.recover.undo import triggers
 from kingbus.recover.undo.plans import UndoPlan

@@ -20,9 +20,9 @@ from typing import Final
 from kingbus.base.texts import quote_sql_identifier
 from kingbus.mysql.servers.foreign_keys import ForeignKey
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, INSERT, QualifiedTableName
-from kingbus.recover.mistakes.comparison import values_identical_sql
 from kingbus.recover.mistakes.log.changes import LaterRowOutcome, NetRowChange, columns_to_verify
 from kingbus.recover.mistakes.log.logged_tables import TableChangeDecoder
+from kingbus.recover.mistakes.lookups import values_identical_sql
 from kingbus.recover.undo.stage_tables import TemporaryTableDdlBuilder
 
 _KEPT, _PUT_BACK, _CLOCK = "012"

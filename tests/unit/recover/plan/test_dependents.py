@@ -15,7 +15,7 @@ from kingbus.recover.plan.dependents import (
     find_dependent_transactions,
     find_transitive_dependents,
 )
-from kingbus.recover.run.evidence import tables_possibly_changed_by_cascades
+from kingbus.recover.run.checks import tables_possibly_changed_by_cascades
 from kingbus.recover.run.warnings import indirect_write_warnings
 from kingbus.recover.search.stop_position import find_recovery_stop_position
 from tests.support.changes import KINDS, TABLE_MAP, begin, query, run, table_map

@@ -12,7 +12,7 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.replica_status import ReplicaStatus, ReplicationThreadError
 from kingbus.recover.commands.options import format_exactness_verdict, parse_gtid_arguments
-from kingbus.recover.run import checks, evidence, steps
+from kingbus.recover.run import checks, steps
 from kingbus.recover.run.runner import RelayNodeSelector
 from kingbus.recover.run.steps import NextRecoveryStep, RecoveryReplicationStage
 from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus
@@ -193,10 +193,10 @@ def test_gtid_slave_pos_of_mariadb_is_set_from_the_backup() -> None:
 
 def test_recovery_does_not_set_newer_gtids_on_a_server_restored_from_an_older_backup() -> None:
     older = replace(RESTORED, purged=RESTORED.executed)
-    assert not evidence.may_reset_binlog(older, had("1-9"), holds_dump=True, is_untouched=True)
+    assert not checks.may_reset_binlog(older, had("1-9"), holds_dump=True, is_untouched=True)
     # Before 8.0.17 a copy of the files may know less than it has.
     older = replace(older, version="5.7.44")
-    assert evidence.may_reset_binlog(older, had("1-9"), holds_dump=False, is_untouched=True)
+    assert checks.may_reset_binlog(older, had("1-9"), holds_dump=False, is_untouched=True)
 
 
 @pytest.mark.parametrize(
