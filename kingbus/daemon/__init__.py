@@ -6,8 +6,8 @@
 | `config` | the configuration file, and the credentials that it names |
 | `offline` | work on the directory of a stopped node |
 | `startup`, `waiting_ports` | what happens before the node runs, and what its ports answer meanwhile |
-| `features` | the list of the features, and what they may add to a node |
-| `wiring`, `deferred` | how the node's objects are built |
+| `features` | the list of the features, and how they join a node |
+| `wiring` | how the node's objects are built |
 | `node_process` | its tree of tasks, and the order in which they start and stop |
 | `copy`, `reopening` | copying a peer's files; closing the node to replace its own |
 | `comparison` | finding members whose logs differ |

@@ -8,12 +8,9 @@ from kingbus.base.pb.command_pb2 import Advertised, TlsOptions
 from kingbus.daemon.channel import Channel
 from kingbus.daemon.channels import ChannelManager
 from kingbus.daemon.config.credentials import Credentials
-from kingbus.mysql.servers.connection import SourceConnection
-from kingbus.mysql.servers.server_info import SourceInfo
 from kingbus.relay.replicas.attempts import ReplicaAttachAttempt
 from kingbus.relay.replicas.server.binlog_server import BinlogServer
 from kingbus.relay.retention.departures import ReplicaDisconnect
-from kingbus.relay.source.choice.inquiry import SourceLoginParameters
 
 
 class AllChannelsView:
@@ -42,16 +39,6 @@ class AllChannelsView:
             if (source := channel.state.source_config) is not None:
                 yield source.tls
 
-    def default_source_last_idle_at(self) -> float | None:
-        """Return when the default channel's source server was last known to have sent its whole binary log, or None if
-        that is unknown. See `BinlogReceiver.last_idle_heartbeat_time`.
-        """
-        return self._channels().default.receiver.last_idle_heartbeat_time
-
-    async def connect_to_default_source(self, login: SourceLoginParameters) -> tuple[SourceConnection, SourceInfo]:
-        """Log in with the default channel's account. The caller must close the connection."""
-        return await self._channels().default.receiver.inquiry.connect_and_query_info(login)
-
     def read_source_clocks(self) -> list[float]:
         """Return the present Unix time of each source that this node pulls from."""
         return [time for each in self.list_channels() if (time := each.receiver.source_time) is not None]
@@ -73,10 +60,6 @@ class AllChannelsView:
     def advertised_addresses(self) -> list[Advertised]:
         """Return the address that each channel advertises to replicas, where one is configured."""
         return [address for each in self.list_channels() if (address := each.advertised_address) is not None]
-
-    def default_channel_files_in_use(self) -> Iterator[str]:
-        """Return the binlog files that the default channel's replicas are reading."""
-        return (file for _, file in self._channels().default.server.connections.iter_replica_files())
 
     def replica_uuids_and_hosts(self) -> Iterator[tuple[str, str]]:
         """Yield the UUID and host of every connected replica."""

@@ -21,8 +21,6 @@ from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
 from kingbus.daemon.startup.options import NodeOptions
 from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.tls.admin_tls import AdminApiTlsManager
-from kingbus.failover.node.proxies.primary_watch import PrimaryWatch
-from kingbus.failover.node.proxies.questions import ProxyQuestions
 
 
 class HttpEndpoints:
@@ -85,14 +83,14 @@ class HttpEndpoints:
             return metrics.render_prometheus_text()
 
         app = create_app(operations, version=__version__, access=self.access_settings(), exposition=exposition)
-        watch, places = PrimaryWatch(operations.primaries), PortConnectionLimits.for_current_process().waiting_questions
-        prometheus = ProxyQuestions(create_metrics_app(exposition, app), operations, watch, waiting_max=places)
+        prometheus = operations.added.around_metrics_port(create_metrics_app(exposition, app))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(
                 tasks.run, "audit", partial(operations.audit.retry_queued_lines_until_stopped, self._stop), self._stop
             )
             nursery.start_soon(tasks.run, "history", partial(operations.history.run, self._stop), self._stop)
-            nursery.start_soon(tasks.run, "primary-watch", partial(watch.run, self._stop), self._stop)
+            for name, task in operations.added.http_tasks.items():
+                nursery.start_soon(tasks.run, name, partial(task, self._stop), self._stop)
             await self._start_servers(nursery, app, prometheus)
             task_status.started()
         self._stopped.set()

@@ -1,6 +1,6 @@
 """Collects the problems that this node reports about itself in the status."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -29,8 +29,8 @@ class ProblemSource(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeProblemCollector:
-    """Collects the problems that this node's components report, for `kingbus status`. The optional components `webhook`
-    and `archive_components` are None if they are not configured.
+    """Collects the problems that this node's components report, for `kingbus status`. `webhook` is None if it is not
+    configured.
     """
 
     opened_node: OpenedNode
@@ -44,7 +44,7 @@ class NodeProblemCollector:
     cpu: ProblemSource
     webhook: ProblemSource | None
     storage_capacity: StorageCapacity
-    archive_components: ProblemSource | None
+    of_features: Sequence[Callable[[], Iterable[Problem]]]
     configured_channels: ConfiguredChannelCreator
     files: FileOffers
     overruled_files: ProblemSource
@@ -76,9 +76,8 @@ class NodeProblemCollector:
         is_forced = bool(self.opened_node.bootstrap_result.identity.former_ids)
         if is_forced and (too_few := warn_if_redundancy_lost(self.cluster_view.cluster())):
             yield Problem(code=ProblemCode.NO_REDUNDANCY, text=too_few)
-        if self.archive_components is not None:
-            yield from self.archive_components.problems()
-        yield from self._unencrypted_archive_problems()
+        for problems in self.of_features:
+            yield from problems()
         yield from self.files.problems()
         yield from self.overruled_files.problems()
         yield from self._channel_problems()
@@ -94,12 +93,6 @@ class NodeProblemCollector:
                 "cluster, and pull from the source"
             )
             yield Problem(code=ProblemCode.FOUNDS_ALONE, text=text)
-
-    def _unencrypted_archive_problems(self) -> Iterator[Problem]:
-        config = self.opened_node.options.config
-        if config.archive and not config.archive.encrypt and config.at_rest.encrypt != "none":
-            text = "its log is encrypted, but the archive gets every row in clear text"
-            yield Problem(code=ProblemCode.ARCHIVE_CLEAR, text=text)
 
     def _clear_text_reader_problems(self) -> Iterator[Problem]:
         readers = {

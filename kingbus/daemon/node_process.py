@@ -224,9 +224,8 @@ class NodeProcess:
             "postponed TLS": control.end_postponed_tls,
             "problem gauge": control.problem_gauge.run,
             "backlogs": control.operations.backlogs.run,
+            **control.operations.added.tasks,
         }
-        if retention.archiving is not None:
-            tasks["archiver"] = retention.archiving.archiver.run
         if control.webhook is not None:
             tasks["webhook"] = control.webhook.run
         return tasks

@@ -37,6 +37,7 @@ from kingbus.cluster.node.bootstrap import write_member_removed_marker
 from kingbus.cluster.node.errors import MemberRemovedError
 from kingbus.daemon.config.exposure import find_exposure_problems
 from kingbus.daemon.config.installed import NODE_CONFIG, RECEIPT, SOURCE_CA, is_closed_to_members, needs_all_addresses
+from kingbus.daemon.features import load_features
 from kingbus.daemon.node_process import NodeProcess
 from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.options import NodeOptions, StartRefusedError
@@ -69,6 +70,7 @@ def main(options: NodeOptions) -> int:
     """Run the node until it stops, and return the exit code. Raises KingbusErrors."""
     if sys.flags.optimize:
         raise StartRefusedError("kingbus does not run under python -O, because its safety checks are assertions")
+    load_features()
     # Exclude the objects of imported modules from garbage collection, because they are never freed. Then enable the
     # collector, which `__main__` had disabled to speed up the imports.
     gc.freeze()

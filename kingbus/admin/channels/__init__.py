@@ -2,7 +2,7 @@
 
 | module | contains |
 |---|---|
-| `changes`, `channel` | adding and removing channels; their interface |
+| `changes`, `channel`, `part` | adding and removing channels; their interface; what a feature may add to each |
 | `source`, `source_change`, `stored_source` | configuring replication from the source, and the stored settings |
 | `source_switch`, `place_switch` | moving replication to another server, with GTIDs and without |
 | `source_gaps` | going on without transactions that are lost |

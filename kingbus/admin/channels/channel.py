@@ -3,19 +3,27 @@ that the admin package need not import the daemon.
 """
 
 from collections.abc import Awaitable, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from kingbus.admin.channels.listener import ReplicaPortController
-from kingbus.admin.channels.newest_file import NewestFileReporter
 from kingbus.admin.channels.source import SourceOperations
-from kingbus.admin.channels.source_report import UnreceivedGtidReporter
+from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.log.file_content import BinlogFileChunk
+from kingbus.relay.replicas.server.binlog_server import BinlogServer
 from kingbus.relay.replicas.server.served_properties import ClientVisibleProperties
 from kingbus.relay.sql.session import BinlogEventRow
 
-if TYPE_CHECKING:
-    from kingbus.archive.node.archiver import Archiver
+
+class ChannelArchive(Protocol):
+    """What the core asks of the archiver; see `archive.node.archiver`."""
+
+    @property
+    def is_serving(self) -> bool: ...
+    def is_file_archived(self, row: FileRow) -> bool: ...
+    def list_file_rows(self) -> Sequence[FileRow]: ...
+    def read_position(self) -> tuple[int, int] | None: ...
+    def hurry_open_file(self) -> None: ...
 
 
 class Channel(Protocol):
@@ -24,17 +32,15 @@ class Channel(Protocol):
     @property
     def relay(self) -> ChannelBinlogReader: ...
     @property
+    def server(self) -> BinlogServer: ...
+    @property
     def listener(self) -> ReplicaPortController: ...
     @property
     def source(self) -> SourceOperations: ...
     @property
-    def source_reporter(self) -> UnreceivedGtidReporter: ...
-    @property
-    def file_reporter(self) -> NewestFileReporter: ...
-    @property
     def properties(self) -> ClientVisibleProperties: ...
     @property
-    def archive(self) -> Archiver | None:
+    def archive(self) -> ChannelArchive | None:
         """The archiver that copies the channel's closed binlog files to a store outside the cluster, if any."""
 
     def list_binlog_events(

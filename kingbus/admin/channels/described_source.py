@@ -100,8 +100,9 @@ class DescribedSource:
         elif changed:
             async with self._source.stored.lock:
                 addresses = await self._change(wanted, changed, password)
-            if addresses and self._relay.state.choice is not None:
-                await self._source.instances.change_approvals(models.ChangeApprovals(add=addresses))
+            if addresses:
+                for part in self._source.parts:
+                    await part.note_configured_addresses(addresses)
 
     async def _change(self, wanted: Mapping[str, str], changed: Collection[str], given: str) -> list[str]:
         """Return the addresses that are new."""

@@ -3,9 +3,12 @@ incomplete data and must never become the source.
 """
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Annotated, Final
+
+from pydantic import Field
 
 from kingbus.admin.api.errors import ConflictError
+from kingbus.admin.channels.models import NameServer
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.base.texts import quote_shell_word
@@ -16,6 +19,7 @@ from kingbus.relay.state.suspects import (
     record_table_filtered_replica,
 )
 
+FILTERED_REPLICA_PATH: Final = "/internal/source/filtered"
 _STORE_ATTEMPTS_MAX: Final = 3
 _FILTERED_LIST_BYTES_MAX: Final = 512 << 10
 """The size limit for the list of replicas that receive only some tables. The limit exists because every snapshot of the
@@ -23,6 +27,14 @@ cluster's state contains the whole list.
 """
 
 _log = get_logger("admin")
+
+
+class FilteredReplica(NameServer):
+    """A report from one node to the Raft leader that a replica has connected as a user who is limited by `--tables`.
+    Such a replica has incomplete data and must not become the source.
+    """
+
+    user: Annotated[str, Field(min_length=1)]
 
 
 async def add_filtered_replica(

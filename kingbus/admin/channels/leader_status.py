@@ -2,13 +2,14 @@
 The node that received the request adds the GTID sets in `source_status`.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from kingbus.admin.api.schema import time_text
 from kingbus.admin.channels.held_semi_sync import explain_held_semi_sync
 from kingbus.admin.channels.models import RetiredData, SyncerStatusData, describe_promotion
+from kingbus.admin.channels.part import ChannelPart
 from kingbus.admin.channels.reader_watch import ReaderWatch
 from kingbus.admin.common.operation import ForwardedLeaderOperation
 from kingbus.admin.common.views import describe_problems
@@ -16,20 +17,15 @@ from kingbus.admin.users.login_watch import SourceLoginWatch
 from kingbus.base.membership.cluster import Cluster
 from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.base.problems import Problem, ProblemCode
-from kingbus.failover.node.guards import GuardOperations
-from kingbus.failover.node.instances import DatabaseServerOperations
-from kingbus.failover.node.reviews import list_leftover_problems
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.replicas.server.served_properties import ClusterServerIdentity
-from kingbus.relay.source.monitor.demotion import name_reopening_obstacle
 from kingbus.relay.source.monitor.group_role import group_role_to_follow
 from kingbus.relay.source.monitor.safety import get_semi_sync_settings_if_lossless, known_loss
+from kingbus.relay.source.reach.monitor import SourceReachabilityMonitor
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.source.status import ReceiverStatus
-from kingbus.relay.state import leftovers
 from kingbus.relay.state.hosting import judge_source_hosting
-from kingbus.relay.state.instances import is_maintenance_in_effect
 from kingbus.relay.state.relay_state import RelayState
 
 SOURCE_STATUS_PATH: Final = "/binlog/syncer/status"
@@ -50,14 +46,13 @@ class LeaderSourceStatusReporter:
     relay: ChannelBinlogReader
     receiver: BinlogReceiver
     identity: ClusterServerIdentity
-    guards: GuardOperations
-    instance_operations: DatabaseServerOperations
+    reach: SourceReachabilityMonitor
+    parts: Sequence[ChannelPart]
     readers: ReaderWatch
     logins: SourceLoginWatch
     channel_name: Callable[[], str]
     cluster: Callable[[], Cluster]
     unheard_founders: Callable[[], list[str]]
-    clock: Callable[[], float]
 
     @ForwardedLeaderOperation("GET", SOURCE_STATUS_PATH)
     async def status(self, body: object) -> dict[str, Any]:
@@ -68,9 +63,8 @@ class LeaderSourceStatusReporter:
         if asked.get(CHECKS_START_KEY):
             await self.receiver.start_check.refresh()
         state, status = self.relay.state, self.receiver.status()
-        readiness, obstacle = self.guards.failover_readiness()
-        problems = tuple(name_reopening_obstacle(each, obstacle, self.channel_name()) for each in status.problems)
-        status = replace(status, problems=problems)
+        for part in self.parts:
+            status = part.refine_receiver_status(status)
         config = state.source_config
         if config is not None and config.semi_sync_awaits_founders:
             address = status.address or config.addresses[0]
@@ -84,39 +78,14 @@ class LeaderSourceStatusReporter:
         found.hung_source = self.receiver.get_session_state().hung_source
         found.known_loss = self.commit_loss_reason()
         if found.mysql_addr:
-            found.failover = readiness
             found.safety_doubt = "" if found.known_loss else self.doubt_promised_commits()
-            found.has_guard_lost_sight = bool(found.safety_doubt) and self.guards.has_guard_lost_sight()
-            found.failover.has_source_restarted = self._has_restarted(status.address)
-            if state.choice and is_maintenance_in_effect(state.choice, self.clock()):
-                found.failover.maintenance_until = time_text(state.choice.maintenance_until)
-            elif self.instance_operations.watch.is_restart_recent():
-                found.failover.has_source_restarted = True
-            if state.choice is not None:
-                found.changed_settings = leftovers.list_changed_settings(state.choice)
-                found.holder_of_accounts = leftovers.get_holder_of_accounts(state.choice)
-                found.uncompared_source = state.choice.review.unread
-                found.problems += describe_problems(list_leftover_problems(state.choice))
-            # List the database servers' problems before the problems of automatic failover, because an unhealthy
-            # replica may be the reason why no failover is possible.
-            found.problems += describe_problems(list(self.instance_operations.watch.problems()))
-            found.problems += describe_problems(self.guards.problems(status.address, obstacle))
-            found.problems += describe_problems(self.guards.start_problems())
-            found.instances = self.instance_operations.describe_database_servers()
+            for part in self.parts:
+                part.complete_source_status(found, status.address)
             found.file_names_warning = self.readers.warn_of_falling_names()
         if status.status == "running":
             found.problems += describe_problems(self.readers.problems())
             found.refused_logins = self.logins.list_refused()
         return found.model_dump()
-
-    def _has_restarted(self, address: str) -> bool:
-        facts = self.instance_operations.watch.recent_guard_observation(address)
-        if facts is None or facts.guards & facts.set_by_hand:
-            return False  # An operator's read-only may prepare the next shutdown.
-        return any(
-            each.address == address and each.started not in {0, facts.started}
-            for each in self.receiver.records.list_recorded_servers()
-        )
 
     def doubt_commits(self) -> str:
         """Say why the relay may lack confirmed commits if the source is lost now, or return "" if it has them all."""
@@ -125,7 +94,11 @@ class LeaderSourceStatusReporter:
             return loss
         if config is None or choice is None or not config.semi_sync:
             return "the relay ran without semi-sync"
-        return self.guards.doubt_safety(is_stored=choice.is_safe)
+        if not choice.is_safe:
+            return "the relay has not seen semi-sync protect them"
+        if any(part.has_watched_outage() for part in self.parts) or self.reach.is_checked_since_outage():
+            return ""
+        return "the relay was down and has not caught up with the source since, so semi-sync may have been off"
 
     def doubt_promised_commits(self) -> str:
         """Do as `doubt_commits`, but do not hold it against a relay that it has no semi-sync."""

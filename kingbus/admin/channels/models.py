@@ -37,6 +37,7 @@ from kingbus.relay.state.configuration import CHANNEL_NAME_PATTERN, CHANNEL_NAME
 
 if TYPE_CHECKING:
     from kingbus.relay.replicas.connections import ReplicaStatus
+
 REPLICAS_MAX = 100  # This limits how many replicas one request compares as failover candidates.
 _LIST_VALIDATOR = BeforeValidator(parse_comma_separated_list)
 
@@ -686,3 +687,9 @@ def describe_replica(replica: ReplicaStatus) -> ReplicaData:
         acknowledged_position=replica.acknowledged_position,
         tls=replica.tls or None,
     )
+
+
+class NameServer(OfChannel):
+    """A request that identifies a server by its uuid. For MariaDB the uuid is `mariadb-server-ID`."""
+
+    server_uuid: Annotated[str, Field(pattern=r"^[0-9A-Za-z-]{1,64}$")]

@@ -1,9 +1,10 @@
 """The leader's admin operations that configure, start, stop and replace the source of one replication channel."""
 
+import time
 import uuid
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import trio
 
@@ -20,10 +21,13 @@ from kingbus.admin.channels.held_semi_sync import (
     was_founded_alone,
 )
 from kingbus.admin.channels.leader_status import LeaderSourceStatusReporter
+from kingbus.admin.channels.newest_file import NewestFileReporter, exchange_newest_file
+from kingbus.admin.channels.part import ChannelPart
 from kingbus.admin.channels.place_switch import PlaceSwitch
 from kingbus.admin.channels.reader_watch import ReaderWatch
 from kingbus.admin.channels.source_change import apply_change_source_sql, merge_source_change
 from kingbus.admin.channels.source_gaps import GtidGapResolver
+from kingbus.admin.channels.source_report import UnreceivedGtidReporter
 from kingbus.admin.channels.source_switch import SourceFailover, copy_with_addresses
 from kingbus.admin.channels.stored_source import BACK_TO_PASSWORD_HINT, NO_PASSWORD_TEXT, StoredSourceSettings
 from kingbus.admin.common.operation import (
@@ -43,23 +47,14 @@ from kingbus.base.inputs.logins import encode_login
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import Command, SourceConfig, TlsOptions, User
 from kingbus.base.texts import add_channel_option_to_commands
-from kingbus.cluster.node.clocks import read_voters_time
 from kingbus.cluster.node.raft_driver import RaftDriver
-from kingbus.failover.node.departures import ListenerDepartures
-from kingbus.failover.node.guard_failures import GuardFailureOperations
-from kingbus.failover.node.guards import GuardOperations
-from kingbus.failover.node.instance_watch import DatabaseServerMonitor
-from kingbus.failover.node.instances import DatabaseServerOperations
-from kingbus.failover.node.promotion_evidence import PromotionObservations
-from kingbus.failover.node.promotions import PromotionOperations
-from kingbus.failover.node.reviews import ReviewOperations
-from kingbus.failover.node.suspects import PossibleRowLossOperations
 from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.mysql.servers.semi_sync import ENABLE_RELAY_ACKS_COMMAND
 from kingbus.mysql.servers.server_info import AUTO_MODE, FILE_POSITION_MODE, GTID_MODE
 from kingbus.recover.plan.left_out import parse_compressed_gtid_text
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
+from kingbus.relay.replicas.dump.closed_files import NewestSourceFile
 from kingbus.relay.replicas.proxy.source_access import SourceProxyConnector
 from kingbus.relay.replicas.server.served_properties import ClusterServerIdentity
 from kingbus.relay.source.monitor.group_role import encode_follow_option
@@ -75,7 +70,6 @@ from kingbus.relay.source.session_plan import (
     get_requested_mode,
     keep_mode_of_log,
 )
-from kingbus.relay.source.status import ReceiverStatus
 from kingbus.relay.state.contents import copy_protobuf_message
 from kingbus.relay.state.retention import OldestBinlogNeededByReplica
 
@@ -134,6 +128,7 @@ class SourceOperations:
         node: RaftDriver,
         relays: RelayStateMachine,
         channel: int,
+        name: str,
         receiver: BinlogReceiver,
         identity: ClusterServerIdentity,
         keys: ClusterKeyDistributor,
@@ -142,67 +137,32 @@ class SourceOperations:
         forward: Forward,
         known_readers: Callable[[], Iterable[OldestBinlogNeededByReplica]],
         begins_trial: bool = False,
-        count_proxies_lacking: Callable[[str], int] = lambda _address: 0,
+        parts: Sequence[Callable[[SourceOperations], ChannelPart]],
     ) -> None:
         """Assemble the admin operations for the source server of one replication channel.
 
         `begins_trial` means that this node was restored from the archive as a test, while the original cluster may
-        still replicate from the source. `ask_member` makes another node try to log in to the source.
+        still replicate from the source. `ask_member` makes another node try to log in to the source. `parts` build
+        the features' parts of the channel.
         """
         self._begins_trial = begins_trial
+        self.name = name
+        self.identity = identity
         self._channel = channel
         self._node = node
         self._relays = relays
-        self._channel_log = log = relays.channels[channel]
-        self._receiver = receiver
+        self.relay = log = relays.channels[channel]
+        self.receiver = receiver
         self.stored = StoredSourceSettings(node=node, relays=relays, channel=channel, receiver=receiver, keys=keys)
-        self._failover = SourceFailover(relay=log, receiver=receiver, propose=self.stored.propose)
+        self.failover = SourceFailover(relay=log, receiver=receiver, propose=self.stored.propose)
         self._gaps = GtidGapResolver(relay=log, receiver=receiver, propose=self.stored.propose)
-        self._places = PlaceSwitch(relay=log, receiver=receiver, failover=self._failover, propose=self.stored.propose)
+        self._places = PlaceSwitch(relay=log, receiver=receiver, failover=self.failover, propose=self.stored.propose)
         self.reach = SourceReachabilityMonitor(node=node, relay=log, receiver=receiver, ask_member=ask_member)
         self.ahead = AheadReaderOperations(
             relay=log, records=receiver.records, is_leader=lambda: node.leader_id == node.member_id
         )
-        self.suspects = PossibleRowLossOperations(relay=log, receiver=receiver, stored=self.stored, ahead=self.ahead)
-        clock = partial(read_voters_time, node)
-        self.watch = DatabaseServerMonitor(
-            relay=log,
-            receiver=receiver,
-            identity=identity,
-            suspects=self.suspects,
-            clock=clock,
-            count_proxies_lacking=count_proxies_lacking,
-        )
         self.command_reports = CommandReports(log)
-        self.promotions = PromotionOperations(
-            node=node,
-            relay=log,
-            receiver=receiver,
-            reach=self.reach,
-            evidence=PromotionObservations(relay=log, receiver=receiver, clock=clock),
-            doubt_commits=lambda: self.status.doubt_commits(),  # noqa: PLW0108 - `status` is made below
-        )
-        self.reviews = ReviewOperations(relay=log, records=receiver.records)
-        self.instances = DatabaseServerOperations(
-            relay=log,
-            records=receiver.records,
-            stored=self.stored,
-            watch=self.watch,
-            failover=self._failover,
-            note_made_writable=receiver.note_made_writable,
-            clock=clock,
-        )
-        self.outages = self.reach.outages
-        self.guards = GuardOperations(
-            relay=log,
-            instances=self.instances,
-            records=receiver.records,
-            reach=self.reach,
-            outages=self.outages,
-            departures=ListenerDepartures(node=node, relays=relays, relay=log, watch=self.watch),
-            clock=clock,
-        )
-        self.failures = GuardFailureOperations(records=receiver.records, list_guards=self.guards.list_guards)
+        self.parts: list[ChannelPart] = []
         self.readers = ReaderWatch(
             log,
             channel_name=self.stored.channel_name,
@@ -219,30 +179,41 @@ class SourceOperations:
             is_leader=lambda: node.leader_id == node.member_id,
             is_pulling=lambda: receiver.status().status == "running",
         )
-        self.status: LeaderSourceStatusReporter = LeaderSourceStatusReporter(
+        self.status = LeaderSourceStatusReporter(
             readers=self.readers,
             logins=self.logins,
             relay=log,
             receiver=receiver,
             identity=identity,
-            guards=self.guards,
-            instance_operations=self.instances,
+            reach=self.reach,
+            parts=self.parts,
             channel_name=self.stored.channel_name,
             cluster=lambda: node.cluster,
             unheard_founders=self.list_unheard_founders,
-            clock=clock,
         )
+        self.newest_file = NewestSourceFile(partial(exchange_newest_file, forward, name))
+        files = NewestFileReporter(state=lambda: log.state, receiver=receiver, newest=self.newest_file)
+        unreceived = UnreceivedGtidReporter(
+            state=lambda: log.state,
+            receiver=receiver,
+            is_receiving=lambda: receiver.status().status == "running",
+            password_of=self.stored.find_password_for_user,
+            clock=time.time,
+        )
+        self.parts += [build(self) for build in parts]
+        own = (self, self.command_reports, self.ahead, files, self.stored, self.status, self.logins, unreceived)
+        self.subjects = {type(each): each for each in (*own, *(e for part in self.parts for e in part.subjects))}
+        """The objects whose decorated methods are the operations on this channel, by class."""
+
+    def get_subject[T](self, kind: type[T]) -> T:
+        return cast("T", self.subjects[kind])
 
     def _get_guard_filters(self, address: str) -> Mapping[str, str] | None:
-        facts = self.watch.recent_guard_observation(address)
-        return None if facts is None else facts.binlog_filters
+        found = (part.find_binlog_filters(address) for part in self.parts)
+        return next((each for each in found if each is not None), None)
 
     def _list_users(self) -> Collection[User]:
         return self._relays.state.users.values()
-
-    def receiver_status(self) -> ReceiverStatus:
-        """Return the status of replication from the source, without the GTID sets."""
-        return self._receiver.status()
 
     @LeaderRoute(
         "PUT",
@@ -261,15 +232,15 @@ class SourceOperations:
         empty request uses the saved settings.
         """
         async with self.stored.lock:
-            stored = self._channel_log.state.source_config
+            stored = self.relay.state.source_config
             if not request.model_fields_set and stored is not None and stored.addresses:
-                config = defer_change_to_gtids(self._channel_log.state, copy_protobuf_message(stored))
+                config = defer_change_to_gtids(self.relay.state, copy_protobuf_message(stored))
                 password = self.stored.password()
             else:
                 config, password = self._build_config_from_request(request)
             config.started = True
             if self._is_running_with_config(config, password):
-                await self._receiver.inquiry.refresh_hourly_limits(config)
+                await self.receiver.inquiry.refresh_hourly_limits(config)
                 await self.stored.verify_and_store_password(password)
                 return ""
             await self.test_source_login_and_settings(config, password)
@@ -309,7 +280,7 @@ class SourceOperations:
         replication runs, only `semi_sync` can be changed.
         """
         async with self.stored.lock:
-            stored = self._channel_log.state.source_config
+            stored = self.relay.state.source_config
             given = request.model_fields_set - {"channel", "mysql_password"}
             is_switch = stored is not None and stored.started and given == {"semi_sync"}
             if is_switch and request.mysql_password in {None, self.stored.password()}:
@@ -329,32 +300,32 @@ class SourceOperations:
         config.semi_sync, config.semi_sync_awaits_founders = is_on, False
         if problem := describe_invalid_source_config(config):
             raise BadRequestError(problem)
-        if (config := self.apply_trial_restore_limits(config)) != self._channel_log.state.source_config:
+        if (config := self.apply_trial_restore_limits(config)) != self.relay.state.source_config:
             await self.stored.propose(Command(source_config=config))
 
     def refuse_to_block_commits(self) -> None:
         """Raise ConflictError if the relay must not switch semi-sync off."""
-        if self._receiver.status().commits_are_safe:
+        if self.receiver.status().commits_are_safe:
             raise ConflictError(
                 "the source's commits wait for the relay's semi-sync acknowledgements, and would "
                 "block if the relay stopped sending them",
-                hint=semi_sync_off_command(self._receiver.status().address),
+                hint=semi_sync_off_command(self.receiver.status().address),
             )
 
     async def _refuse_to_abandon_commits(self, config: SourceConfig, password: str) -> None:
         """Keep new settings from replacing a lost source at which semi-sync is known to have failed."""
-        stored, choice = self._channel_log.state.source_config, self._channel_log.state.choice
+        stored, choice = self.relay.state.source_config, self.relay.state.choice
         if stored is not None and stored.semi_sync and choice is not None and choice.unsafe:
-            request = models.Failover.model_construct(to=self._receiver.records.choice(config).address)
+            request = models.Failover.model_construct(to=self.receiver.records.choice(config).address)
             before = copy_with_addresses(config, list(stored.addresses))
             before.semi_sync = True
-            await self._failover.refuse_to_abandon_commits(before, password, request, choice.unsafe)
+            await self.failover.refuse_to_abandon_commits(before, password, request, choice.unsafe)
 
     async def _store_source_settings_if_stopped(
         self, requested: Callable[[SourceConfig | None], models.StartSource], *, sets_semi_sync: bool
     ) -> str:
         async with self.stored.lock:
-            stored = self._channel_log.state.source_config
+            stored = self.relay.state.source_config
             if stored is not None and stored.started:
                 raise ConflictError(
                     "the source settings cannot be changed while the receiver is started",
@@ -363,7 +334,7 @@ class SourceOperations:
             config, password = self._build_changed_config(requested, sets_semi_sync=sets_semi_sync)
             await self._refuse_to_abandon_commits(config, password)
             await self.propose_source_config(config, password)
-        size = await self._receiver.candidates.query_max_binlog_size(config, password)
+        size = await self.receiver.candidates.query_max_binlog_size(config, password)
         return warn_if_reserve_size_too_small(self._node.cluster, self._relays.state.members, size or 0)
 
     @LeaderRoute(
@@ -379,7 +350,7 @@ class SourceOperations:
         # object.
         del request
         async with self.stored.lock:
-            stored = self._channel_log.state.source_config
+            stored = self.relay.state.source_config
             if stored is not None and stored.started:
                 config = copy_protobuf_message(stored)
                 config.started = False
@@ -393,7 +364,7 @@ class SourceOperations:
         values. Raises ConflictError while replication is running.
         """
         async with self.stored.lock:
-            stored = self._channel_log.state.source_config
+            stored = self.relay.state.source_config
             if stored is not None and stored.started:
                 raise ConflictError("the source settings cannot be changed while the receiver is started")
             config, password = self._build_changed_config(
@@ -411,7 +382,7 @@ class SourceOperations:
         the next start.
         """
         async with self.stored.lock:
-            stored = self._channel_log.state.source_config
+            stored = self.relay.state.source_config
             if stored is not None and stored.started:
                 raise ConflictError("the source settings cannot be removed while the receiver is started")
             if stored is not None and stored.addresses:
@@ -445,7 +416,8 @@ class SourceOperations:
     )
     async def fail_over(self, request: models.Failover) -> dict[str, Any]:
         async with self.stored.lock:
-            self.guards.refuse_outdated_switch(request)
+            for part in self.parts:
+                part.check_switch(request)
             address, notes = await self.switch_source(self.stored.config(), self.stored.password(), request)
         return models.FailoverData(mysql_addr=address, notes=notes).model_dump()
 
@@ -453,18 +425,18 @@ class SourceOperations:
         self, config: SourceConfig, password: str, request: models.Failover
     ) -> tuple[str, list[str]]:
         """Fail over with these settings, and return the address and notes. The caller holds the lock."""
-        if (notes := await self._failover.lift_reader_stops(request)) and self._receiver.status().status == "running":
+        if (notes := await self.failover.lift_reader_stops(request)) and self.receiver.status().status == "running":
             return request.to or "", notes
         if not (request.accept_loss or request.promotion):
             # A promotion has decided on that before it changed a server.
-            await self._failover.refuse_to_abandon_commits(
+            await self.failover.refuse_to_abandon_commits(
                 config, password, request, self.status.doubt_promised_commits()
             )
         if config.mode == FILE_POSITION_MODE:
             return await self._places.fail_over(config, password, request)
         if request.at:
             raise BadRequestError("this relay finds its place by GTIDs, so it takes no --at")
-        return await self._failover.fail_over(config, password, request, loss=self.status.commit_loss_reason())
+        return await self.failover.fail_over(config, password, request, loss=self.status.commit_loss_reason())
 
     @LeaderRoute(
         "PUT",
@@ -493,7 +465,7 @@ class SourceOperations:
                 raise ConflictError(f"this relay {how}", hint="kingbus source status names it")
             if request.place:
                 return await self._places.accept_gap(self.stored.config(), self.stored.password(), request.place)
-            now = self._receiver.status()
+            now = self.receiver.status()
             running = now.address if now.status == "running" else ""
             await self._gaps.accept_gtid_gap(self.stored.config(), self.stored.password(), gtids, running=running)
         return ""
@@ -529,8 +501,8 @@ class SourceOperations:
         async with self.stored.lock:
             if request.only:
                 await filtered_replicas.add_filtered_replica(
-                    self._receiver.records,
-                    self._channel_log.state.source_config or SourceConfig(),
+                    self.receiver.records,
+                    self.relay.state.source_config or SourceConfig(),
                     request.server_uuid.lower(),
                     "recovery",
                     request.only,
@@ -539,6 +511,18 @@ class SourceOperations:
                 if not gtids:
                     return ""
             await self._gaps.record_skipped_transactions(self.stored.config(), request.server_uuid, gtids)
+        return ""
+
+    @ForwardedLeaderOperation("PUT", filtered_replicas.FILTERED_REPLICA_PATH)
+    async def note_filtered(self, request: filtered_replicas.FilteredReplica) -> str:
+        """Record that a replica receives only some tables and so must not become the source. This happens before the
+        replica is sent its first filtered event.
+        """
+        async with self.stored.lock:
+            config = self.relay.state.source_config or SourceConfig()
+            await filtered_replicas.add_filtered_replica(
+                self.receiver.records, config, request.server_uuid, request.user
+            )
         return ""
 
     async def store_initial_source(self, config: SourceConfig, password: str) -> None:
@@ -562,10 +546,8 @@ class SourceOperations:
                 config = hold_semi_sync(config)
                 _log.warning("no commit is acknowledged until every founder has been heard", awaited=",".join(unheard))
             await self.propose_source_config(config, password)
-        # If the Raft log already has a list of servers that automatic failover may log in to, add the addresses from
-        # the configuration file to that list.
-        if self._channel_log.state.choice is not None:
-            await self.instances.change_approvals(models.ChangeApprovals(add=config.addresses[:]))
+        for part in self.parts:
+            await part.note_configured_addresses(config.addresses)
 
     async def release_held_semi_sync(self) -> None:
         """Switch on the semi-sync that `store_initial_source` held back, once every founder has been heard."""
@@ -576,7 +558,7 @@ class SourceOperations:
                     _log.info("semi-sync no longer waits for a founder")
 
     def _may_release_semi_sync(self) -> bool:
-        stored = self._channel_log.state.source_config
+        stored = self.relay.state.source_config
         if stored is None or not stored.semi_sync_awaits_founders:
             return False
         # An older leader keeps the flag when an operator switches semi-sync on.
@@ -590,7 +572,7 @@ class SourceOperations:
         """Whether no source server has ever been configured for this replication channel. A test restore from the
         binlog archive saves placeholder settings without an address, which do not count.
         """
-        stored = self._channel_log.state.source_config
+        stored = self.relay.state.source_config
         return stored is None or bool(stored.trial and not stored.addresses)
 
     @property
@@ -615,7 +597,7 @@ class SourceOperations:
         archive, mark the copy as such and turn semi-sync off, so that the test cluster never acknowledges commits in
         place of the original cluster.
         """
-        config, stored = copy_protobuf_message(config), self._channel_log.state.source_config
+        config, stored = copy_protobuf_message(config), self.relay.state.source_config
         if self.is_trial_restore:
             config.trial = (stored.trial if stored is not None else "") or str(uuid.uuid4())
             config.semi_sync = config.semi_sync_awaits_founders = False
@@ -627,12 +609,12 @@ class SourceOperations:
         `named` has only what the command line names. Its address is no change if it is one of the saved ones, or the
         source from before a failover, so that a restart does not undo the failover.
         """
-        stored = self._channel_log.state.source_config or SourceConfig()
-        retired = [each.address for each in self._receiver.records.choice(stored).retired] if stored.addresses else []
+        stored = self.relay.state.source_config or SourceConfig()
+        retired = [each.address for each in self.receiver.records.choice(stored).retired] if stored.addresses else []
         compared = (
             ("mysql_user", named.user, stored.user),
             ("mode", named.mode, get_requested_mode(stored) or self._existing_replication_mode()),
-            ("flavor", named.flavor, stored.flavor or self._channel_log.state.flavor),
+            ("flavor", named.flavor, stored.flavor or self.relay.state.flavor),
         )
         changes: dict[str, Any] = {field: wanted for field, wanted, saved in compared if wanted not in {"", saved}}
         if not set(named.addresses) <= {*stored.addresses, *retired}:
@@ -648,7 +630,7 @@ class SourceOperations:
         async with self.stored.lock:
             if not (changes := self.find_command_line_changes(named)):
                 return
-            stored = self._channel_log.state.source_config or SourceConfig()
+            stored = self.relay.state.source_config or SourceConfig()
             change = models.ChangeStoredSource.model_construct(set(changes), **changes)
             config, _ = self._build_changed_config(
                 lambda before: merge_source_change(before, change), sets_semi_sync=False
@@ -656,7 +638,7 @@ class SourceOperations:
             config.started = stored.started or not stored.addresses
             if "mysql_addrs" in changes:
                 # The former URL's scheme says nothing about another server.
-                config.flavor = named.flavor or self._channel_log.state.flavor
+                config.flavor = named.flavor or self.relay.state.flavor
             kept = self.stored.find_password_for_user(config.user)
             await self.propose_source_config(config, password if kept is None else kept.reveal())
 
@@ -665,14 +647,12 @@ class SourceOperations:
 
         If `password` is None, the passwords are not compared.
         """
-        stored = self._channel_log.state.source_config
+        stored = self.relay.state.source_config
         if stored is None:
             return False
         other = release_semi_sync(stored)
-        mine = release_semi_sync(
-            self.apply_trial_restore_limits(defer_change_to_gtids(self._channel_log.state, config))
-        )
-        other.flavor = other.flavor or self._channel_log.state.flavor
+        mine = release_semi_sync(self.apply_trial_restore_limits(defer_change_to_gtids(self.relay.state, config)))
+        other.flavor = other.flavor or self.relay.state.flavor
         mine.flavor = mine.flavor or other.flavor
         for each in (other, mine):
             each.ClearField("password")
@@ -684,20 +664,20 @@ class SourceOperations:
         return bool(other == mine) and (password is None or self.stored.password() == password)
 
     def _is_running_with_config(self, config: SourceConfig, password: str) -> bool:
-        stored = self._channel_log.state.source_config
+        stored = self.relay.state.source_config
         if stored is None or not stored.started or not self.is_stored(config, password):
             return False
         if config.semi_sync_awaits_founders != stored.semi_sync_awaits_founders:
             return False
         # If replication has stopped with an error, return false, so that a repeated start request triggers a new
         # attempt.
-        return self._receiver.status().status in {"running", "connecting"}
+        return self.receiver.status().status in {"running", "connecting"}
 
     def _build_changed_config(
         self, requested: Callable[[SourceConfig | None], models.StartSource], *, sets_semi_sync: bool
     ) -> tuple[SourceConfig, str]:
         """Return the changed settings and their password. Semi-sync stays held unless the operator sets it."""
-        stored = self._channel_log.state.source_config
+        stored = self.relay.state.source_config
         if stored is None or sets_semi_sync or not stored.semi_sync_awaits_founders:
             return self._build_config_from_request(requested(stored))
         config, password = self._build_config_from_request(requested(release_semi_sync(stored)))
@@ -711,7 +691,7 @@ class SourceOperations:
             )
         if not request.addresses:
             raise BadRequestError("mysql_addr is required", hint=_SET_SOURCE_HINT)
-        stored = self._channel_log.state.source_config or SourceConfig()
+        stored = self.relay.state.source_config or SourceConfig()
         user = request.mysql_user or stored.user
         if not user:
             raise BadRequestError("mysql_user is required", hint=_SET_SOURCE_HINT)
@@ -729,7 +709,7 @@ class SourceOperations:
             server_uuid=request.syncer_uuid.lower(),
             start_from=validate_start_from(start_from, mode),
             mode=mode,
-            flavor=request.flavor or self._channel_log.state.flavor or stored.flavor,
+            flavor=request.flavor or self.relay.state.flavor or stored.flavor,
             compression="" if request.compression == "none" else request.compression,
             connect_timeout=(
                 stored.connect_timeout
@@ -750,14 +730,14 @@ class SourceOperations:
         """Return the settings as they are to be stored, after the checks that need no server."""
         reject_relay_account_as_queries_as(self._relays.state.users.values(), self._channel, config.user)
         problem = describe_invalid_source_config(config) or describe_source_flavor_mismatch(
-            self._channel_log.state.flavor, config
+            self.relay.state.flavor, config
         )
         if problem:
             raise BadRequestError(problem)
-        problem = explain_impossible_mode_change(self._channel_log.state, config)
+        problem = explain_impossible_mode_change(self.relay.state, config)
         if problem:
             raise ConflictError(problem)
-        return defer_change_to_gtids(self._channel_log.state, config)
+        return defer_change_to_gtids(self.relay.state, config)
 
     def _choose_password(self, config: SourceConfig, stored: SourceConfig, given: str | None) -> str:
         if config.login:
@@ -772,14 +752,14 @@ class SourceOperations:
         """Return whether the stored binary log was received by GTID or by file and position, with GTID as the default.
         The mode persists even after the source settings are removed.
         """
-        state = self._channel_log.state
+        state = self.relay.state
         begun = "" if state.is_empty or state.source is None else state.source.mode
         return begun or GTID_MODE
 
     async def test_source_login_and_settings(self, config: SourceConfig, password: str) -> None:
         try:
             with trio.fail_after(SOURCE_LOGIN_TEST_SECONDS_MAX + 0.5):
-                await self._receiver.candidates.find_usable_source_server(config, password)
+                await self.receiver.candidates.find_usable_source_server(config, password)
         except trio.TooSlowError:
             raise SourceRefusedError(
                 f"{config.addresses[0]} did not answer within {SOURCE_LOGIN_TEST_SECONDS_MAX:.0f} s"
@@ -788,9 +768,7 @@ class SourceOperations:
             raise SourceRefusedError(str(error), hint=error.hint) from error
 
     async def propose_source_config(self, config: SourceConfig, password: str) -> None:
-        command = Command(
-            source_config=self.apply_trial_restore_limits(keep_mode_of_log(self._channel_log.state, config))
-        )
+        command = Command(source_config=self.apply_trial_restore_limits(keep_mode_of_log(self.relay.state, config)))
         await self.stored.encrypt_password_into_config(command.source_config, password)
         await self.stored.propose(command)
         _log.info("source stored", addresses=",".join(config.addresses), user=config.user, started=config.started)

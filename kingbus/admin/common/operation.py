@@ -18,7 +18,7 @@ record and the method's signature. These parameter names have a meaning:
 | any other, in a `Route` | the query parameter of that name; see `QueryParameter` |
 
 The class of such methods is a *subject*. Its `TAG` groups its routes in `/openapi.json`, and `service.operations` lists
-all subjects.
+the core's subjects. A feature lists its own in its `node/register.py`.
 """
 
 import inspect

@@ -4,16 +4,16 @@ Each file is listed with the GTID set executed before it, which can be a megabyt
 files. For closed files, that text is therefore formatted once and cached in compressed form.
 """
 
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from functools import partial
-from typing import TYPE_CHECKING, Final, TypeAlias
+from collections.abc import AsyncIterator, Iterable, Sequence
+from typing import Final, TypeAlias
 from weakref import WeakKeyDictionary
 from zlib import compress, decompress
 
 import trio
 
 from kingbus.admin.api.schema import time_text
-from kingbus.admin.files.models import ArchivedFileData, FileData
+from kingbus.admin.channels.channel import ChannelArchive
+from kingbus.admin.files.models import FileData
 from kingbus.base.pb import record_pb2
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.mysql.binlog.gtid import GtidSet
@@ -22,13 +22,7 @@ from kingbus.relay.state.contents import copy_protobuf_message
 from kingbus.relay.state.gaps import follows_accepted_gap, is_binlog_file_complete, missing_before
 from kingbus.relay.state.relay_state import RelayState
 
-if TYPE_CHECKING:
-    from kingbus.archive.files.archived_file import ArchivedFile
-    from kingbus.archive.node.archiver import Archiver
-
-
 FILES_AT_ONCE: Final = 200
-ARCHIVED_FILES_PER_CHUNK: Final = 20
 GTID_SET_BYTES_PER_CHUNK: Final = 2 << 20
 """How many bytes of encoded GTID sets are decompressed in one iteration of the event loop, which takes a few
 milliseconds.
@@ -42,20 +36,16 @@ None, its binary-encoded previous GTIDs if no text is cached, whether it is arch
 
 
 class BinlogFileLister:
-    """Lists the stored and the archived binlog files of one node, and caches their GTID sets as text."""
+    """Lists the stored binlog files of one node, and caches their GTID sets as text."""
 
     def __init__(self) -> None:
         self._held: WeakKeyDictionary[RelayState, dict[int, bytes]] = WeakKeyDictionary()
         """For each channel, the compressed text of each binlog file's previous GTID set, keyed by the file's sequence
         number.
         """
-        self._archived: dict[tuple[str, str], bytes] = {}
-        """A cache of the compressed GTID set texts of archived binlog files. The key is (archive object key, "before")
-        for the GTIDs executed before the file, and (archive object key, "in it") for the GTIDs in the file.
-        """
 
     async def list_local_files(
-        self, state: RelayState, archive: Archiver | None, *, gtids: bool = True
+        self, state: RelayState, archive: ChannelArchive | None, *, gtids: bool = True
     ) -> AsyncIterator[Sequence[FileData]]:
         """Yield API descriptions of this node's binlog files, a few at a time and oldest first. If `gtids` is false,
         omit `previous_gtids`.
@@ -81,34 +71,6 @@ class BinlogFileLister:
         if taken:
             yield await trio.to_thread.run_sync(_format_binlog_files, texts, taken, state.epoch)
 
-    async def list_archived_files(self, archive: Archiver | None) -> AsyncIterator[Sequence[ArchivedFileData]]:
-        """Yield the archived files in batches, oldest first."""
-        files = archive.files() if archive is not None else ()
-        present = {file.key for file in files}
-        for key in [each for each in list(self._archived) if each[0] not in present]:
-            del self._archived[key]
-        for at in range(0, len(files), ARCHIVED_FILES_PER_CHUNK):
-            some = files[at : at + ARCHIVED_FILES_PER_CHUNK]
-            yield await trio.to_thread.run_sync(self._format_archived_files, some)
-
-    def _format_archived_files(self, files: Sequence[ArchivedFile]) -> Sequence[ArchivedFileData]:
-        return [
-            describe_archived_file(
-                file,
-                previous_gtids=self._cached_gtid_set_text((file.key, "before"), file.gtids_before.copy),
-                gtids=self._cached_gtid_set_text((file.key, "in it"), partial(file.after.subtract, file.gtids_before)),
-            )
-            for file in files
-        ]
-
-    def _cached_gtid_set_text(self, key: tuple[str, str], make: Callable[[], GtidSet]) -> str:
-        known = self._archived.get(key)
-        if known is not None:
-            return _decompress_text(known)
-        text = str(make())
-        self._archived[key] = _compress_text(text)
-        return text
-
 
 def _format_binlog_files(
     texts: dict[int, bytes], taken: Iterable[_FileToFormat], current_epoch: int
@@ -122,9 +84,9 @@ def _format_binlog_files(
         if known is None:
             text = str(GtidSet.decode(encoded))
             if row.closed:
-                texts[row.ordinal] = _compress_text(text)
+                texts[row.ordinal] = compress_text(text)
         elif known is not _GTIDS_NOT_REQUESTED:
-            text = _decompress_text(known)
+            text = decompress_text(known)
         found.append(
             describe_binlog_file(
                 row, previous_gtids=text, archived=archived, rising_name=rising_name, current_epoch=current_epoch
@@ -133,34 +95,12 @@ def _format_binlog_files(
     return found
 
 
-def _compress_text(text: str) -> bytes:
+def compress_text(text: str) -> bytes:
     return compress(text.encode(), 1)
 
 
-def _decompress_text(text: bytes) -> str:
+def decompress_text(text: bytes) -> str:
     return decompress(text).decode()
-
-
-def describe_archived_file(file: ArchivedFile, *, previous_gtids: str, gtids: str) -> ArchivedFileData:
-    """Build the admin API's description of an archived binlog file. `previous_gtids` is the GTID set executed before
-    the file, and `gtids` is the set that the file contains.
-    """
-    return ArchivedFileData(
-        name=file.row.served_name,
-        size=file.row.end_position,
-        epoch=file.row.epoch,
-        complete=is_binlog_file_complete(file.row),
-        first_index=file.row.first_index,
-        previous_gtids=previous_gtids,
-        gtids=gtids,
-        missing_before=str(missing_before(file.row)) or None,
-        follows_gap=follows_accepted_gap(file.row),
-        first_time=time_text(file.row.first_time),
-        last_time=time_text(file.row.last_time),
-        object=file.key,
-        sha256=file.sha256,
-        compression=file.compression,
-    )
 
 
 def describe_binlog_file(

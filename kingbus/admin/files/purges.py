@@ -95,7 +95,7 @@ class PurgeOperations:
         found = self._channel(channel)
         until = request.before_seconds if request.to is None else request.to
         lost = await self._purger.would_cut_off(until, channel=found.relay.state.channel)
-        if found.archive is not None and found.archive.status().serves_replicas:
+        if found.archive is not None and found.archive.is_serving:
             files = found.relay.state.files[:-1]
             missing = [row.first_index for row in files if not found.archive.is_file_archived(row)]
             lost = [each for each in lost if any(at >= each.retention_need.index for at in missing)]

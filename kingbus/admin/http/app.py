@@ -14,7 +14,6 @@ from starlette.exceptions import HTTPException
 
 from kingbus.admin.api.codes import NO_SUCH_ROUTE
 from kingbus.admin.api.errors import NotFoundError, body_of, status_of
-from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.api.validation import build_invalid_request_error
 from kingbus.admin.common.operation import NonJsonReply, Route, operations_of_objects
 from kingbus.admin.http.access import (
@@ -35,8 +34,6 @@ from kingbus.base import metrics
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.portable_json import portable
 from kingbus.base.log import get_logger
-from kingbus.recover.node.find_routes import BinlogSearchRoutes
-from kingbus.recover.node.range_routes import BinlogRangeRoutes
 from kingbus.relay.accounts.roles import AdminApiRole
 
 _log = get_logger("admin")
@@ -60,12 +57,10 @@ def create_app(
 ) -> AsgiApp:
     """Build the ASGI application of the admin API. `exposition` returns the current metrics."""
     page = StatusPage(operations, version=version)
-    of_http = operations_of_objects(
-        _MetricsRoute(exposition), BinlogSearchRoutes(operations), BinlogRangeRoutes(operations), page
-    )
+    of_http = operations_of_objects(_MetricsRoute(exposition), page)
     routes = [each for each in (*operations, *of_http, *static_file_routes()) if isinstance(each, Route)]
     return AccessMiddleware(
-        _LazyPathRouter(routes, operations.forward, version=version),
+        _LazyPathRouter(routes, operations, version=version),
         access or AccessSettings(),
         rules=AccessRuleTable(routes),
         logins=operations.logins,
@@ -90,9 +85,9 @@ class _LazyPathRouter:
     Building all routes in advance would delay every start of a node by more than 100 ms.
     """
 
-    def __init__(self, routes: Sequence[Route], forward: Forward, *, version: str) -> None:
+    def __init__(self, routes: Sequence[Route], api: AdminOperationRegistry, *, version: str) -> None:
         self._routes = routes
-        self._forward = forward
+        self._api = api
         self._version = version
         self._paths = {route.path for route in routes}
         self._apps: dict[str, FastAPI] = {}
@@ -112,7 +107,7 @@ class _LazyPathRouter:
         _install_error_handlers(app)
         for route in self._routes:
             if route.path == path:
-                add_route_for_serving(app, route, self._forward)
+                add_route_for_serving(app, route, self._api)
         if not path:
             app.add_route("/openapi.json", self._openapi_reply)
             app.add_api_route("/docs", self._serve_docs_page)
@@ -129,9 +124,10 @@ class _LazyPathRouter:
         if self._description is None:
             about = __doc__.split("\n\n", maxsplit=1)[1]
             app = FastAPI(title="kingbus admin API", version=self._version, description=about)
-            for route in self._routes:
+            tags = list(dict.fromkeys(each.openapi_tag for each in self._routes))
+            for route in sorted(self._routes, key=lambda each: tags.index(each.openapi_tag)):
                 if route.summary:
-                    add_route_for_openapi(app, route, self._forward)
+                    add_route_for_openapi(app, route, self._api)
             self._description = _fix_openapi_error_statuses(app.openapi())
         return self._description
 

@@ -10,7 +10,6 @@ import fastapi
 from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse, Response
 
-from kingbus.admin.api.member_requests import Forward
 from kingbus.admin.api.schema import Reply
 from kingbus.admin.common.operation import (
     HttpRequestContext,
@@ -27,7 +26,7 @@ from kingbus.admin.http.answers import (
     build_success_response_in_thread,
 )
 from kingbus.admin.http.long_reply import run_until_client_disconnects
-from kingbus.failover.node.approvals import approval_change_for_request, with_address_approvals
+from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.relay.accounts.roles import AdminApiRole
 
 _ERROR_STATUS_DESCRIPTIONS: Final = {
@@ -40,14 +39,14 @@ _ERROR_STATUS_DESCRIPTIONS: Final = {
 }
 
 
-def add_route_for_serving(app: FastAPI, route: Route, forward: Forward) -> None:
+def add_route_for_serving(app: FastAPI, route: Route, api: AdminOperationRegistry) -> None:
     """Add a route to the FastAPI application that serves requests. Omit the route's OpenAPI metadata, which is slow to
     build.
     """
-    app.add_api_route(route.path, _make_fastapi_endpoint(route, forward), methods=[route.method])
+    app.add_api_route(route.path, _make_fastapi_endpoint(route, api), methods=[route.method])
 
 
-def add_route_for_openapi(app: FastAPI, route: Route, forward: Forward) -> None:
+def add_route_for_openapi(app: FastAPI, route: Route, api: AdminOperationRegistry) -> None:
     """Add a route with its summary, reply model and error statuses to the FastAPI application that generates
     `/openapi.json`.
     """
@@ -59,7 +58,7 @@ def add_route_for_openapi(app: FastAPI, route: Route, forward: Forward) -> None:
     response_class, model = _response_class_and_model(route)
     app.add_api_route(
         route.path,
-        _make_fastapi_endpoint(route, forward),
+        _make_fastapi_endpoint(route, api),
         methods=[route.method],
         name=route.name or route.handler_method.__name__,
         tags=[route.openapi_tag],
@@ -106,7 +105,7 @@ def _openapi_access_extensions(route: Route) -> dict[str, Any]:
     return extra
 
 
-def _make_fastapi_endpoint(route: Route, forward: Forward) -> Callable[..., Awaitable[Response]]:
+def _make_fastapi_endpoint(route: Route, api: AdminOperationRegistry) -> Callable[..., Awaitable[Response]]:
     async def respond(http: Request, arguments: dict[str, Any]) -> Response:
         call = HttpRequestContext(
             caller=http.scope[CALLER_SCOPE_KEY],
@@ -116,7 +115,7 @@ def _make_fastapi_endpoint(route: Route, forward: Forward) -> Callable[..., Awai
         )
         request = arguments.pop("body", None)
         if isinstance(route, LeaderRoute):
-            data = await _forward_route_to_leader(route, forward, request, call)
+            data = await _forward_route_to_leader(route, api, request, call)
         else:
             arguments |= {"request": _request_or_empty_body(request, route), "call": call}
             data = await call_with_named_arguments(route.handler_method, route.get_handler_object(""), **arguments)
@@ -146,7 +145,9 @@ def _request_or_empty_body(request: object, route: Route) -> object:
     return route.body() if request is None and route.body is not None else request
 
 
-async def _forward_route_to_leader(route: LeaderRoute, forward: Forward, request: Any, call: HttpRequestContext) -> Any:
+async def _forward_route_to_leader(
+    route: LeaderRoute, api: AdminOperationRegistry, request: Any, call: HttpRequestContext
+) -> Any:
     if route.prepare_request_method is not None:
         request = _request_or_empty_body(request, route)
         request = await call_with_named_arguments(
@@ -156,8 +157,8 @@ async def _forward_route_to_leader(route: LeaderRoute, forward: Forward, request
     # default value.
     body = None if request is None else request.model_dump(mode="json", exclude_unset=True)
     is_admin = call.caller.role is AdminApiRole.ADMIN
-    async with with_address_approvals(forward, approval_change_for_request(request), is_admin=is_admin):
-        result = await forward(route.method, route.path, body)
+    async with api.added.around_request(request, is_admin):
+        result = await api.forward(route.method, route.path, body)
     if route.build_reply_method is None:
         return result
     return await call_with_named_arguments(

@@ -1,7 +1,7 @@
 """Writes the journal of cluster events while this node is the leader."""
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
@@ -32,7 +32,6 @@ from kingbus.base.pb.command_pb2 import Command, JournalLines
 from kingbus.base.problems import ProblemCode
 from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.cluster.node.raft_driver import RaftDriver
-from kingbus.failover.node.events import PromotionJournalObserver
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.state.instances import list_instances
 from kingbus.relay.state.suspects import find_server_record
@@ -53,6 +52,18 @@ source and the guards are still being set up.
 
 _log = get_logger("journal")
 
+type Observations = Sequence[JournalObservation]
+type SourceStory = Callable[[str, Channel, Observations, Observations, float], Iterable[JournalObservation]]
+"""Puts what happens to a channel's source in chronological order, and may add to it. Gets the channel's name, the
+channel, what is observed of its replication and of the source's commits, and the time.
+"""
+
+
+def tell_plain_story(
+    _name: str, _channel: Channel, pulling: Observations, commits: Observations, _now: float
+) -> Observations:
+    return [*pulling, *commits]
+
 
 @dataclass(eq=False, repr=False, kw_only=True)
 class JournalWriter:
@@ -68,6 +79,7 @@ class JournalWriter:
     channels: Callable[[], Mapping[str, Channel]]
     seen: Callable[[], Sequence[ReplicaPurgeForecast]]
     examiner: ClusterHealthChecker
+    tell_source_story: SourceStory
     repairs: Callable[[], Sequence[JournalObservation]] = tuple
     clock: Callable[[], float] = time.time
     _commits: dict[str, CommitObserver] = field(default_factory=dict, init=False)
@@ -128,28 +140,18 @@ class JournalWriter:
         purges = [observation for name, each in channels for observation in observations.purged(name, each.relay.state)]
         yield from news.find_changed_states(JOURNAL_KIND_PURGE, purges, now)
 
-    def _observe_channel_source(self, name: str, channel: Channel, now: float) -> Iterator[JournalObservation]:
-        """Yield, for the event journal, the state of one channel's replication, the steps of its recent failovers, and
-        the state of the replaced source servers, in chronological order.
-        """
-        source, state = channel.source, channel.relay.state
-        receiver, evidence = source.receiver_status(), source.promotions.evidence
+    def _observe_channel_source(self, name: str, channel: Channel, now: float) -> Iterable[JournalObservation]:
+        """Return, for the event journal, the state of one channel's replication and of its source's commits."""
+        state, receiver = channel.relay.state, channel.source.receiver.status()
         pulling = list(observations.observe_replication_state(name, state, receiver))
-        story = PromotionJournalObserver(name, self.relays.state.journal, now)
-        promotions = evidence.recent_promotions()
-        yield from story.observe_promotion_steps(promotions, pulling, receiver.address)
         if any(each.code == ProblemCode.COMMITS_WAIT for each in receiver.problems):
             self._waiting.add(name)
+        commits: list[JournalObservation] = []
         if state.choice:
-            commits = self._commits.setdefault(name, CommitObserver(name))
-            yield from commits.observe(state.choice, receiver, now)
-        yield observations.observe_unacknowledged_commits(name, receiver)
-        yield observations.observe_harmless_given_up(name, state)
-        yield from story.observe_undone_transactions(evidence.recent_undo_reports)
-        if state.choice and promotions and not story.awaits_guard_explanation(promotions[-1]):
-            entries = list_instances(state.choice, state.source_config)
-            presence = source.guards.former_source_states()
-            yield from story.observe_old_sources(state.choice.promotion, entries, presence)
+            commits += self._commits.setdefault(name, CommitObserver(name)).observe(state.choice, receiver, now)
+        commits.append(observations.observe_unacknowledged_commits(name, receiver))
+        commits.append(observations.observe_harmless_given_up(name, state))
+        return self.tell_source_story(name, channel, pulling, commits, now)
 
     async def _find_replica_changes(self, news: JournalChangeDetector) -> list[JournalObservation]:
         seen = self.seen()

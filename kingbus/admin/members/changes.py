@@ -13,6 +13,7 @@ from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
 from kingbus.admin.api.member_requests import Forward, unpacked
 from kingbus.admin.api.schema import member_id_text
+from kingbus.admin.channels.part import ChannelPart
 from kingbus.admin.common.audit import AuditLogWriter, redact_request_body
 from kingbus.admin.common.operation import (
     WRITE_ROUTE_ERROR_STATUSES,
@@ -38,7 +39,6 @@ from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT, Problem, get_problem_
 from kingbus.base.security.secrets import WrongKeyError
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.cluster.node.status import NodeStatus
-from kingbus.failover.node.guards import GuardOperations
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
@@ -86,7 +86,7 @@ class MemberOperations:
     keys: ClusterKeyDistributor
     dial_back: Callable[..., Awaitable[None]]
     drain: Callable[[int], Awaitable[None]]
-    guards: Callable[[], Sequence[GuardOperations]]
+    channel_parts: Callable[[], Sequence[ChannelPart]]
     forward: Forward
     audit: AuditLogWriter
     renewal: MemberReplacement
@@ -228,13 +228,12 @@ class MemberOperations:
         with contextlib.ExitStack() as stack:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self.drain, member.id)
-                for guards in self.guards():
-                    stack.enter_context(guards.departures.announcing(member.id))
-                    nursery.start_soon(guards.departures.wait_for_moves, guards.are_awaited)
+                for part in self.channel_parts():
+                    nursery.start_soon(part.prepare_removal, member.id, stack)
             yield
         with contextlib.suppress(KingbusError, ProposalDroppedError):  # The removal has succeeded all the same.
-            for guards in self.guards():
-                await guards.departures.keep_address(member)
+            for part in self.channel_parts():
+                await part.note_removal(member)
 
     async def _audit_own_removal(
         self, request: models.RemoveMember | models.ReplaceMember, call: HttpRequestContext

@@ -5,20 +5,12 @@
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
 
 from kingbus.admin.api.errors import ConflictError, NotFoundError
-from kingbus.admin.channels.ahead_readers import AheadReaderOperations
 from kingbus.admin.channels.changes import ChannelOperations
 from kingbus.admin.channels.channel import Channel
-from kingbus.admin.channels.command_reports import CommandReports
-from kingbus.admin.channels.leader_status import LeaderSourceStatusReporter
-from kingbus.admin.channels.newest_file import NewestFileReporter
 from kingbus.admin.channels.servers import ListenerConfigStore, ReplicaPortOperations
-from kingbus.admin.channels.source import SourceOperations
-from kingbus.admin.channels.source_report import UnreceivedGtidReporter
 from kingbus.admin.channels.source_status import SourceStatus
-from kingbus.admin.channels.stored_source import StoredSourceSettings
 from kingbus.admin.common.audit import AuditLogWriter, LeaderAuditLogAppender
 from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import AdminOperation, operations_of_class, operations_of_objects
@@ -34,6 +26,7 @@ from kingbus.admin.members.join_tokens import JoinTokenOperations
 from kingbus.admin.members.listed_nodes import ListedNodeAdmission
 from kingbus.admin.members.renewal import MemberReplacement
 from kingbus.admin.members.stopping import StopTurns
+from kingbus.admin.service.additions import Additions
 from kingbus.admin.service.forwarding import LeaderRequestForwarder
 from kingbus.admin.status.backlogs import BacklogMeter
 from kingbus.admin.status.cluster_status import ClusterStatusCollector
@@ -43,33 +36,15 @@ from kingbus.admin.status.node_health import NodeHealthCallbacks
 from kingbus.admin.status.node_status import NodeOperations
 from kingbus.admin.users.capture_checks import CaptureChecker
 from kingbus.admin.users.changes import LeaderUserStore, UserOperations
-from kingbus.admin.users.login_watch import SourceLoginWatch
 from kingbus.admin.users.logins import AdminApiAccountChecker
 from kingbus.admin.users.source_logins import SourceLoginChecker
-from kingbus.archive.node.backups import BackupOperations
-from kingbus.archive.node.routes import ArchiveOperations
 from kingbus.cluster.node.raft_driver import RaftDriver
-from kingbus.failover.node.guard_failures import GuardFailureOperations
-from kingbus.failover.node.guards import GuardOperations
-from kingbus.failover.node.instances import DatabaseServerOperations
-from kingbus.failover.node.promotions import PromotionOperations
-from kingbus.failover.node.proxies.census import ProxyCensus
-from kingbus.failover.node.proxies.locations import list_moves
-from kingbus.failover.node.proxies.primary_reads import PrimaryReads
-from kingbus.failover.node.proxies.table import ProxyTable
-from kingbus.failover.node.reviews import ReviewOperations
-from kingbus.failover.node.suspects import PossibleRowLossOperations
-from kingbus.recover.node.recoveries import RecoveryOperations, RecoveryUserStore
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.replicas.proxy.source_access import SourceProxyConnector
 from kingbus.relay.retention.purger import BinlogPurger
 from kingbus.relay.source.reach.monitor import SourceProbeRpc
 from kingbus.relay.state.relay_state import RelayState
-from kingbus.setup.node.site_revision import SiteRevisionOperations
 from kingbus.transport.transport import Transport
-
-if TYPE_CHECKING:
-    from kingbus.archive.node.checks import ArchiveVerifier
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,9 +76,6 @@ class NodeServices:
     processes are still running.
     """
     storage: RaftLogInspectionOperations | None = None
-    archive_checks: ArchiveVerifier | None = None
-    copy_backup_list_to_archive: Callable[[], Awaitable[str]] | None = None
-    """A function that copies the list of registered backups to the archive, and returns a warning if that fails."""
 
 
 class AdminOperationRegistry:
@@ -126,9 +98,11 @@ class AdminOperationRegistry:
         election_timeout: float,
         health: NodeHealthCallbacks,
         services: NodeServices,
+        added: Additions,
     ) -> None:
         self.name = name
-        self._channels = channels
+        self.added = added
+        self.channels_by_name = channels
         self._services = services
         channel, keys = self.channel, rotation.keys
         files = BinlogFileRoutes(channel)
@@ -153,8 +127,6 @@ class AdminOperationRegistry:
             state_of=partial(_channel_state_by_name, relays),
         )
         self.journal = JournalReader(relays)
-        self.proxies = ProxyTable(list_moves=lambda: list_moves(each.relay.state for each in channels().values()))
-        self.proxy_census = ProxyCensus(self.proxies)
         self.members = MemberOperations(
             name=name,
             node=node,
@@ -162,11 +134,11 @@ class AdminOperationRegistry:
             keys=keys,
             dial_back=services.check_joiner_reachable,
             drain=services.move_replicas_off_member,
-            guards=lambda: [each.source.guards for each in channels().values()],
+            channel_parts=lambda: [part for each in channels().values() for part in each.source.parts],
             forward=forward,
             audit=self.audit,
             source_problems=lambda: [
-                problem for each in channels().values() for problem in each.source.receiver_status().problems
+                problem for each in channels().values() for problem in each.source.receiver.status().problems
             ],
             renewal=MemberReplacement(
                 node=node,
@@ -214,42 +186,19 @@ class AdminOperationRegistry:
             channels=channels,
             health=health,
             seen=purger.seen,
-            proxies=self.proxy_census,
+            added=added.status,
         )
         self.history = ThroughputHistory(node=node, transport=transport, channels=channels)
-        self.primaries = PrimaryReads(
-            channel=channel,
-            forward=forward,
-            leader_id=lambda: node.leader_id,
-            is_leading=lambda: node.leadership.is_ready,
-            changed=relays.source_changed.next_notification_event,
-        )
-        self.sources = SourceStatus(
-            channel=channel,
-            forward=forward,
-            replica_addresses=self.cluster_status.replica_addresses,
-            primaries=self.primaries,
-        )
+        self.sources = SourceStatus(channel=channel, forward=forward)
         self.reach = SourceProbeRpc(transport, lambda name: channel(name).source.reach)
-        self.archive = ArchiveOperations(
-            channel=channel, checks=services.archive_checks, attempt=self.forwarding.try_forward_once
-        )
         self.examiner = ClusterHealthChecker(
             name=name,
             members=self.members.cluster,
             channels=channels,
             status=self.cluster_status,
             sources=self.sources,
-            archive=self.archive,
+            added=added.status,
             ask_ports=services.probe_admin_ports,
-        )
-        self.recoveries = RecoveryOperations(
-            node=node,
-            relays=relays,
-            channel=channel,
-            forward=forward,
-            sources=self.sources,
-            certificates=health.get_certificate_states,
         )
         self.node = NodeOperations(
             name=name,
@@ -260,7 +209,7 @@ class AdminOperationRegistry:
             node_health=health,
             sources=self.sources,
             backlogs=self.backlogs,
-            recoveries=self.recoveries,
+            added=added.status,
             reload_passwords=services.reload_password_files,
         )
         self.member_storage = MemberStorageOperations(
@@ -270,91 +219,65 @@ class AdminOperationRegistry:
             storage=partial(self._require_storage_operations, ""),
         )
 
-        self._all = [
-            *operations_of_objects(
-                self.node,
-                self.members,
-                SiteRevisionOperations(node=node, relays=relays),
-                self.cluster_status,
-                self.stop_turns,
-                tokens,
-                self.listed_nodes,
-                rotation,
-                self.channels,
-                self.users,
-                user_records,
-                SourceLoginChecker(state=lambda: relays.state, access=self._query_forwarder_for_channel),
-                self.audit,
-                LeaderAuditLogAppender(node=node, relays=relays),
-                self.journal,
-                BackupOperations(
-                    node=node,
-                    relays=relays,
-                    checks=services.archive_checks,
-                    backups_changed=services.copy_backup_list_to_archive,
-                ),
-                self.sources,
-            ),
-            *operations_of_class(SourceOperations, lambda name: channel(name).source, is_per_channel=True),
-            *operations_of_class(
-                CommandReports, lambda name: channel(name).source.command_reports, is_per_channel=True
-            ),
-            *operations_of_class(
-                PromotionOperations, lambda name: channel(name).source.promotions, is_per_channel=True
-            ),
-            *operations_of_class(ReviewOperations, lambda name: channel(name).source.reviews, is_per_channel=True),
-            *operations_of_class(
-                DatabaseServerOperations, lambda name: channel(name).source.instances, is_per_channel=True
-            ),
-            *operations_of_class(
-                PossibleRowLossOperations, lambda name: channel(name).source.suspects, is_per_channel=True
-            ),
-            *operations_of_class(AheadReaderOperations, lambda name: channel(name).source.ahead, is_per_channel=True),
-            *operations_of_class(NewestFileReporter, lambda name: channel(name).file_reporter, is_per_channel=True),
-            *operations_of_class(StoredSourceSettings, lambda name: channel(name).source.stored, is_per_channel=True),
-            *operations_of_class(
-                LeaderSourceStatusReporter, lambda name: channel(name).source.status, is_per_channel=True
-            ),
-            *operations_of_class(SourceLoginWatch, lambda name: channel(name).source.logins, is_per_channel=True),
-            *operations_of_class(GuardOperations, lambda name: channel(name).source.guards, is_per_channel=True),
-            *operations_of_class(
-                GuardFailureOperations, lambda name: channel(name).source.failures, is_per_channel=True
-            ),
-            *operations_of_class(
-                UnreceivedGtidReporter, lambda name: channel(name).source_reporter, is_per_channel=True
-            ),
-            *operations_of_objects(
-                ReplicaPortOperations(node=node, relays=relays, channel=channel, users=self.users),
-                self.servers,
-                files,
-                self.archive,
-                PurgeOperations(channel=channel, purger=purger, files=files, forward=forward),
-                self.recoveries,
-                RecoveryUserStore(node=node, relays=relays),
-                self.member_storage,
-            ),
-            *operations_of_class(RaftLogInspectionOperations, self._require_storage_operations),
+        self._subjects = [
+            self.node,
+            self.members,
+            self.cluster_status,
+            self.stop_turns,
+            tokens,
+            self.listed_nodes,
+            rotation,
+            self.channels,
+            self.users,
+            user_records,
+            SourceLoginChecker(state=lambda: relays.state, access=self._query_forwarder_for_channel),
+            self.audit,
+            LeaderAuditLogAppender(node=node, relays=relays),
+            self.journal,
+            self.sources,
+            ReplicaPortOperations(node=node, relays=relays, channel=channel, users=self.users),
+            self.servers,
+            files,
+            PurgeOperations(channel=channel, purger=purger, files=files, forward=forward),
+            self.member_storage,
         ]
+        self._all: list[AdminOperation] = []
+
+    def collect_operations(self) -> None:
+        """Collect the operations of the node and its channels. Call this once, after the features have joined."""
+        self._all += operations_of_objects(*self._subjects)
+        for kind in self.channel("").source.subjects:
+            self._all += operations_of_class(kind, partial(self._get_channel_subject, kind), is_per_channel=True)
+        self._all += operations_of_class(RaftLogInspectionOperations, self._require_storage_operations)
+        self._all += operations_of_objects(*self.added.subjects)
         self.forwarding.register(self._all)
+
+    def _get_channel_subject(self, kind: type, name: str) -> object:
+        return self.channel(name).source.subjects[kind]
 
     def __iter__(self) -> Iterator[AdminOperation]:
         return iter(self._all)
 
     def channel(self, name: str) -> Channel:
         """Return the channel with this name; the default channel's name is empty. Raises NotFoundError."""
-        channel = self._channels().get(name)
+        channel = self.channels_by_name().get(name)
         if channel is None:
             raise NotFoundError(f"no such channel: {name}", hint="kingbus channel list")
         return channel
 
     def _query_forwarder_for_channel(self, name: str) -> SourceProxyConnector | None:
-        channel = self._channels().get(name)
+        channel = self.channels_by_name().get(name)
         return None if channel is None else channel.listener.source_access
 
     def build_capture_checker(self, name: str) -> CaptureChecker:
         channel = self.channel(name)
         folds = channel.properties.variable("lower_case_table_names") in {"1", "2"}
-        return CaptureChecker(log=channel.relay, access=channel.listener.source_access, ignore_case=folds)
+        return CaptureChecker(
+            log=channel.relay,
+            access=channel.listener.source_access,
+            ignore_case=folds,
+            find_tables=self.added.find_tables,
+        )
 
     def _require_storage_operations(self, _channel: str) -> RaftLogInspectionOperations:
         if self._services.storage is None:

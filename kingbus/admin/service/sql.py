@@ -17,10 +17,12 @@ import trio
 from kingbus.admin.api.errors import status_of
 from kingbus.admin.api.schema import member_id_text
 from kingbus.admin.api.validation import validated
+from kingbus.admin.channels.filtered_replicas import FILTERED_REPLICA_PATH
 from kingbus.admin.channels.models import ChangeSource
 from kingbus.admin.channels.source import CHANGE_SOURCE_PATH, FORGET_SOURCE_PATH, START_SOURCE_PATH, STOP_SOURCE_PATH
 from kingbus.admin.channels.source_change import apply_change_source_sql
 from kingbus.admin.files.purges import PURGE_PATH
+from kingbus.admin.service.additions import SqlSourceChange
 from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.admin.users.changes import CHANGE_USERS_PATH
 from kingbus.admin.users.models import ChangeUsers
@@ -34,8 +36,6 @@ from kingbus.admin.users.plan import (
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import ServerConfig, User
 from kingbus.cluster.node.machine import ThreadRunner
-from kingbus.failover.node.approvals import ApprovedAddressesChange, with_address_approvals
-from kingbus.failover.node.instances import FILTERED_REPLICA_PATH
 from kingbus.mysql.protocol.auth import PasswordHashError
 from kingbus.mysql.protocol.errors import (
     MySQLError,
@@ -155,8 +155,8 @@ class AdminSqlStatementExecutor:
         """Execute CHANGE REPLICATION SOURCE TO."""
         body = asdict(change)
         try:
-            named = ApprovedAddressesChange(channel=self._channel, add=self._source_address_in_change(body))
-            async with with_address_approvals(self._operations().forward, named, is_admin=is_admin):
+            named = SqlSourceChange(channel=self._channel, addresses=self._source_address_in_change(body))
+            async with self._operations().added.around_request(named, is_admin):
                 await self._run_request_on_leader(("PUT", CHANGE_SOURCE_PATH, body), conflict=io_thread_running_error())
         except MySQLError:
             raise

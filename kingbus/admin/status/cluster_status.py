@@ -18,7 +18,6 @@ from kingbus.admin.channels.models import REPLICAS_MAX, ReplicaData, describe_re
 from kingbus.admin.common.operation import Route
 from kingbus.admin.common.views import ProblemData, describe_problems
 from kingbus.admin.health.source_effects import BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS
-from kingbus.admin.health.status_rows import are_archive_counts_unknown
 from kingbus.admin.status.backlogs import BacklogMeter
 from kingbus.admin.status.differing_keys import find_differing_keys
 from kingbus.admin.status.models import (
@@ -27,10 +26,9 @@ from kingbus.admin.status.models import (
     CopyData,
     MeasuresData,
     MemberStatusData,
-    ProxyData,
     describe_known_replica,
 )
-from kingbus.admin.status.node_health import NodeHealthCallbacks
+from kingbus.admin.status.node_health import NodeHealthCallbacks, StatusAdditions
 from kingbus.admin.status.peer_notes import PeerNote, find_clone, find_standstill, note_peers
 from kingbus.admin.status.proxy_report import ProxyReport
 from kingbus.admin.status.refused_replicas import refused_login_problems
@@ -38,14 +36,12 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.problems import Problem, ProblemCode, get_problem_kind
 from kingbus.base.tasks import run_for_each
-from kingbus.base.texts import escape_and_truncate, format_count_with_noun
+from kingbus.base.texts import escape_and_truncate
 from kingbus.cluster.node.raft_driver import RaftDriver
-from kingbus.failover.node.proxies.census import ProxyCensus, describe_proxies
 from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.mysql.servers.semi_sync import would_block_commits_for_seconds
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.replicas.attempts import ReplicaAttachAttempt, merge_latest_attempts
-from kingbus.relay.state.instances import list_instances
 from kingbus.relay.state.relay_state import RelayState
 from kingbus.relay.state.suspects import get_table_filter_user
 from kingbus.transport.transport import Transport
@@ -150,9 +146,9 @@ class ClusterStatusCollector:
         health: NodeHealthCallbacks,
         backlogs: BacklogMeter,
         seen: Callable[[], Sequence[ReplicaPurgeForecast]],
-        proxies: ProxyCensus,
+        added: StatusAdditions,
     ) -> None:
-        self._proxies = proxies
+        self._added = added
         self._version = version
         self._node = node
         self._transport = transport
@@ -201,7 +197,7 @@ class ClusterStatusCollector:
     async def _build_own_report(self) -> MemberAnswer:
         channels = self._channels()
         attached = [(name, each) for name, channel in channels.items() for each in channel.listener.replicas()]
-        raised = [*self._health.problems(), *_find_archive_upload_problems(channels[""])]
+        raised = [*self._health.problems(), *self._added.member_problems()]
         report = MemberAnswer(
             started=self._started,
             version=self._version,
@@ -213,7 +209,7 @@ class ClusterStatusCollector:
             measures=self._health.measures(),
             copying=self._health.get_data_copy_progress(),
             attempts=merge_latest_attempts(self._health.get_replica_login_attempts()),
-            proxies=self._proxies.table.report(),
+            proxies=self._added.report_proxies(),
             peers=note_peers(self._node.status(), trio.current_time()),
             shared_keys=self._health.get_shared_keys(),
         )
@@ -254,16 +250,9 @@ class ClusterStatusCollector:
             for name, channel in self._channels().items()
             if (address := _source_waiting_for_semi_sync_acks(channel.relay.state))
         }
-        status.proxies = await self._describe_proxies({name: each.proxies for name, each in named.items()})
+        if self._added.describe_proxies is not None:
+            status.proxies = await self._added.describe_proxies({name: each.proxies for name, each in named.items()})
         return status
-
-    async def _describe_proxies(self, reports: Mapping[str, ProxyReport]) -> list[ProxyData]:
-        self._proxies.remember(list(reports.values()))
-        if not any(each.sightings for each in reports.values()):
-            return []
-        states = {name: each.relay.state for name, each in self._channels().items()}
-        instances = {name: list_instances(e.choice, e.source_config) if e.choice else [] for name, e in states.items()}
-        return await trio.to_thread.run_sync(describe_proxies, reports, self._node.cluster, instances)
 
     async def _fill_in_member_backlogs(
         self, members: Sequence[MemberStatusData], answers: Mapping[int, MemberAnswer | str], asked_at: float
@@ -405,20 +394,6 @@ def _find_clock_skew_problems(difference: float | None, round_trip: float | None
         way = "ahead of" if difference > 0 else "behind"
         text = f"its clock is {abs(difference):.0f} s {way} that of the node asked"
         yield Problem(code=ProblemCode.CLOCK_DIFFERS, text=text)
-
-
-def _find_archive_upload_problems(channel: Channel) -> Iterator[Problem]:
-    """Yield a problem if this node's last attempt to upload binlog files to the archive has failed."""
-    if channel.archive is None or channel.archive.key_error:
-        return  # Yield nothing for a wrong archive key, which is reported as a separate problem.
-    status = channel.archive.status()
-    if status.error:
-        behind = f", {format_count_with_noun(status.files_behind, 'file')} behind" if status.files_behind else ""
-        is_unread = are_archive_counts_unknown(status.files, channel.archive.catalogue_read_error)
-        if status.files_behind is None or (behind and is_unread):
-            behind = ", and it is unknown how far it is behind"
-        text = f"the archive is not written{behind}: {status.error}"
-        yield Problem(code=ProblemCode.ARCHIVE_BEHIND, text=text)
 
 
 def _describe_attached_replicas(replicas: Sequence[tuple[str, ReplicaStatus]]) -> list[AttachedReplicaData]:

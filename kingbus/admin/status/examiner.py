@@ -18,7 +18,7 @@ from kingbus.admin.health.report import AdminPortProbes, ClusterHealthReport, So
 from kingbus.admin.health.verdict import ClusterHealthVerdict, derive_cluster_verdict
 from kingbus.admin.members import models as members_models
 from kingbus.admin.status.cluster_status import ClusterStatusCollector
-from kingbus.archive.node.routes import ArchiveOperations
+from kingbus.admin.status.node_health import StatusAdditions
 from kingbus.base.api_types import ArchiveData, ClusterMemberData, ClusterStatusData, NodeStatusData, ServerStatusData
 from kingbus.base.errors import KingbusError
 from kingbus.base.texts import describe_json_error
@@ -63,7 +63,7 @@ class ClusterHealthChecker:
         channels: Callable[[], Iterable[str]],
         status: ClusterStatusCollector,
         sources: Sources,
-        archive: ArchiveOperations,
+        added: StatusAdditions,
         ask_ports: AdminPortProber,
     ) -> None:
         self._name = name
@@ -71,7 +71,7 @@ class ClusterHealthChecker:
         self._channels = channels
         self._status = status
         self._sources = sources
-        self._archives = archive
+        self._added = added
         self._ask_ports = ask_ports
         self._asking = trio.Lock()
         self._last: HealthCheckResult | None = None
@@ -158,7 +158,7 @@ class ClusterHealthChecker:
         return [cast("ClusterMemberData", each.model_dump(by_alias=True)) for each in members]
 
     async def _refresh_archive_status(self) -> None:
-        if trio.current_time() - self._archive_at >= ARCHIVE_STATUS_CACHE_SECONDS:
-            status = await self._archives.status()
+        if self._added.read_archive and trio.current_time() - self._archive_at >= ARCHIVE_STATUS_CACHE_SECONDS:
+            status = await self._added.read_archive()
             self._archive = None if status is None else cast("ArchiveData", status.model_dump())
             self._archive_at = trio.current_time()

@@ -126,7 +126,7 @@ class ThroughputHistory:
         self._ends = ends
         sample = ThroughputAndLagSample(
             round(grown / seconds) if seconds else None,
-            _max_ignoring_none(each.source.receiver_status().seconds_behind_source for each in channels),
+            _max_ignoring_none(each.source.receiver.status().seconds_behind_source for each in channels),
             _max_ignoring_none(one.lag_seconds for each in channels for one in each.listener.replicas()),
         )
         now = time.time()

@@ -1,11 +1,13 @@
 """The callbacks through which the admin API reads a running node's health: its problems, certificates, disk state and
-resource usage.
+resource usage, and what the features add to the status.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
-from kingbus.admin.status.models import CopyData, MeasuresData
+from kingbus.admin.api.schema import Data
+from kingbus.admin.status.models import CopyData, MeasuresData, ProxyData, RecoveryData
+from kingbus.admin.status.proxy_report import ProxyReport
 from kingbus.base.problems import Problem
 from kingbus.base.security.reloaded_files import CertificateState
 from kingbus.cluster.storage.at_rest import LogEncodingStatus
@@ -40,3 +42,16 @@ class NodeHealthCallbacks:
     """Returns the digests of this node's values for the keys that must agree."""
     get_storage_encoding: Callable[[], LogEncodingStatus | None] = lambda: None
     """A function that returns how this node compresses and encrypts its Raft log on disk."""
+
+
+@dataclass(eq=False, slots=True, kw_only=True)
+class StatusAdditions:
+    """The parts of the status replies that the features fill in."""
+
+    list_recoveries: Callable[[], Sequence[RecoveryData]] = tuple
+    read_archive: Callable[[], Awaitable[Data | None]] | None = None
+    member_problems: Callable[[], Iterable[Problem]] = tuple
+    """Lists the problems of this node that only the cluster's status shows."""
+    report_proxies: Callable[[], ProxyReport] = ProxyReport
+    describe_proxies: Callable[[Mapping[str, ProxyReport]], Awaitable[list[ProxyData]]] | None = None
+    """Combines the members' reports, which are by name."""

@@ -28,7 +28,7 @@ from kingbus.admin.status.models import (
     PeerTlsData,
     RecoveryData,
 )
-from kingbus.admin.status.node_health import NodeHealthCallbacks
+from kingbus.admin.status.node_health import NodeHealthCallbacks, StatusAdditions
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.units import parse_duration
 from kingbus.base.problems import Problem
@@ -36,7 +36,6 @@ from kingbus.base.security.reloaded_files import CertificateState
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.cluster.node.status import NodeStatus, SnapshotCatchUpProgress
 from kingbus.cluster.storage.at_rest import LogEncodingStatus
-from kingbus.recover.node.recoveries import RecoveryOperations
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.state.relay_state import RelayState
@@ -62,7 +61,7 @@ class NodeOperations:
     node_health: NodeHealthCallbacks
     sources: SourceStatus
     backlogs: BacklogMeter
-    recoveries: RecoveryOperations
+    added: StatusAdditions
     reload_passwords: Callable[[], Awaitable[Sequence[str]]] | None
 
     @Route("GET", "/status", role=AdminApiRole.READ, summary="This node's own view", has_large_reply=True)
@@ -82,7 +81,7 @@ class NodeOperations:
             at_rest=self.node_health.get_storage_encoding(),
             copying=self.node_health.get_data_copy_progress(),
             state_hash=self.relays.digest(),
-            recoveries=self.recoveries.all(),
+            recoveries=self.added.list_recoveries(),
             peer_tls=models.peer_tls(self.node.cluster, self.relays.state),
             certificates=self.node_health.get_certificate_states(),
         )

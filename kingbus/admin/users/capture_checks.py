@@ -1,8 +1,8 @@
 """Tests a user's `--tables` list and `--queries-as` account against the source and the log. `table_rules` decides."""
 
 import re
-from collections.abc import Collection, Sequence
-from contextlib import closing, suppress
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import closing
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -25,22 +25,23 @@ from kingbus.mysql.servers.foreign_keys import (
 from kingbus.mysql.servers.statement_link import PassThroughConnection
 from kingbus.mysql.servers.wire.driver import ClientSessionOptions
 from kingbus.mysql.statements.statement import QualifiedTableName
-from kingbus.recover.search.criteria import SearchCriteria
-from kingbus.recover.search.transaction_search import TransactionSearch
 from kingbus.relay.accounts.users import QueryForwardingAccount, parse_source_account
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.log.served_rows import ReadableBinlog
 from kingbus.relay.replicas.proxy.source_access import SourceProxyConnector
 
 SOURCE_QUERY_SECONDS_MAX: Final = 10.0
-BINLOG_TABLE_SEARCH_SECONDS_MAX: Final = 4.0
-_MATCHES_PER_PATTERN_MAX: Final = 20
-_OTHER_TRANSACTIONS_MAX: Final = 500
 _NONEXISTENT_NAME: Final = "kingbus_no_such_name"
 _ER_ACCESS_DENIED: Final = 1045
 _NO_SUCH_NAME_CODES: Final = frozenset({1049, 1146})
 
-_DatabaseTablePairs = list[tuple[str, str]]
+DatabaseTablePairs = list[tuple[str, str]]
+type TableFinder = Callable[[ReadableBinlog, TablePatterns], Awaitable[DatabaseTablePairs]]
+"""Searches the log for tables, if the source does not list them all."""
+
+
+async def find_no_tables(_log: ReadableBinlog, _patterns: TablePatterns) -> DatabaseTablePairs:
+    return []
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,6 +51,7 @@ class CaptureChecker:
     log: ChannelBinlogReader
     access: SourceProxyConnector | None
     ignore_case: bool
+    find_tables: TableFinder
 
     async def check_change(self, user: User, *, accepted: Collection[str], is_list_new: bool) -> list[str]:
         """Return warnings about a user that is about to be stored, or raise TableListError.
@@ -62,7 +64,7 @@ class CaptureChecker:
         if patterns is None:
             return warnings
         if not (survey.is_complete or self.log.state.is_empty):
-            survey = replace(survey, names=[*survey.names, *await _find_table_names_in_log(self.log, patterns)])
+            survey = replace(survey, names=[*survey.names, *await self.find_tables(self.log, patterns)])
         warnings += judge_patterns(patterns, survey, accepted=accepted)
         if self._minds_cascades(user) and (risk := find_replica_risk(patterns, survey)):
             choice = self.log.state.choice
@@ -179,38 +181,3 @@ async def _can_read_all_tables(link: PassThroughConnection, patterns: TablePatte
             if error.code not in _NO_SUCH_NAME_CODES:
                 return False
     return True
-
-
-async def _find_table_names_in_log(log: ReadableBinlog, patterns: TablePatterns) -> _DatabaseTablePairs:
-    """Search the log for the tables of each pattern, ignoring case, and for others that a typo may have meant."""
-    names: _DatabaseTablePairs = []
-    wanted = (*patterns.including_patterns, *patterns.excluding_patterns)
-    deadline = trio.current_time() + BINLOG_TABLE_SEARCH_SECONDS_MAX
-    for done, pattern in enumerate(wanted):
-        texts = [pattern.text.removeprefix("!")]
-        # Keep excluded tables from filling the limited number of results.
-        if not pattern.text.startswith("!"):
-            texts += (each.text for each in patterns.excluding_patterns)
-        share, db = max(deadline - trio.current_time(), 0) / (len(wanted) - done), pattern.db.lower()
-        # Try every dot as the separator, because either name may contain dots.
-        names += [
-            (name[:dot], name[dot + 1 :])
-            for name in await _search_log(log, texts, _MATCHES_PER_PATTERN_MAX, share)
-            for dot, letter in enumerate(name)
-            if letter == "." and db.matches(name[:dot].lower())
-        ]
-    if patterns.inclusions_without_match(names):
-        others = await _search_log(log, ["*.*"], _OTHER_TRANSACTIONS_MAX, 1.0)
-        names += [(db_name, table) for db_name, _, table in (each.partition(".") for each in others)]
-    return names
-
-
-async def _search_log(log: ReadableBinlog, texts: Sequence[str], limit: int, seconds: float) -> set[str]:
-    """Return the tables, as `DB.TABLE`, of up to `limit` transactions that match these patterns."""
-    search = TransactionSearch(log, SearchCriteria.for_table_patterns(TablePatterns.from_patterns(texts)), limit=limit)
-    names: set[str] = set()
-    # A purge may end the search early.
-    with trio.move_on_after(seconds), suppress(KingbusError):
-        while (found := await search.step()) is not None:
-            names.update(name for transaction in found for name in transaction.tables)
-    return names

@@ -214,6 +214,12 @@ class Archiver:
         """Return the binlog files that are completely archived as one object each, oldest first."""
         return self.catalogue.entries()
 
+    def list_file_rows(self) -> list[FileRow]:
+        return [each.row for each in self.files()]
+
+    def hurry_open_file(self) -> None:
+        self.pieces.hurry()
+
     def status(self) -> ArchiveStatus:
         files = self.catalogue.entries()
         return ArchiveStatus(

@@ -3,9 +3,10 @@
 """
 
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any, Final, cast
 
 import trio
 from pydantic import Field, StrictInt
@@ -14,16 +15,23 @@ from kingbus.admin.api.errors import ConflictError, NotFoundError, UnavailableEr
 from kingbus.admin.api.schema import Body, Data, time_text
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common.operation import WRITE_ROUTE_ERROR_STATUSES, ForwardedLeaderOperation, Route
-from kingbus.admin.files.file_list import BinlogFileLister
+from kingbus.admin.files.file_list import compress_text, decompress_text
 from kingbus.admin.files.models import ArchivedFileData
+from kingbus.admin.health.status_rows import are_archive_counts_unknown
 from kingbus.archive.errors import ArchiveError
 from kingbus.archive.node.archiver import Archiver
 from kingbus.base.errors import KingbusError
+from kingbus.base.problems import Problem, ProblemCode
+from kingbus.base.texts import format_count_with_noun
+from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.state.gaps import follows_accepted_gap, is_binlog_file_complete, missing_before
 
 if TYPE_CHECKING:
+    from kingbus.archive.files.archived_file import ArchivedFile
     from kingbus.archive.node.checks import ArchiveVerifier
 
+ARCHIVED_FILES_PER_CHUNK: Final = 20
 ARCHIVE_PROGRESS_PATH: Final = "/internal/archive/end"
 ARCHIVE_PROGRESS_CALL_SECONDS_MAX: Final = 1.0
 
@@ -114,6 +122,11 @@ class VerifiedPartData(Data):
     problem: str | None
 
 
+def get_archiver(channel: Channel) -> Archiver | None:
+    """Return a channel's archiver, of which the core knows only a part."""
+    return cast("Archiver | None", channel.archive)
+
+
 class ArchiveOperations:
     """The admin operations that show and verify the archive, the copy of closed binlog files outside the cluster.
 
@@ -133,7 +146,7 @@ class ArchiveOperations:
         self._channel = channel
         self._checks = checks
         self._attempt = attempt
-        self._lists = BinlogFileLister()
+        self._lists = ArchivedFileLister()
 
     @Route(
         "GET",
@@ -146,7 +159,7 @@ class ArchiveOperations:
         """Return the status of the binlog archive, or None if none is configured. If this node is not the one that
         uploads, ask the Raft leader for the latest recoverable time and GTID set.
         """
-        archive = self._channel("").archive
+        archive = get_archiver(self._channel(""))
         if archive is None:
             return None
         status = describe_archive_status(archive)
@@ -164,12 +177,12 @@ class ArchiveOperations:
         """Return the latest time and GTID set to which a database can be recovered from the binlog archive, or None if
         no archive is configured.
         """
-        archive = self._channel("").archive
+        archive = get_archiver(self._channel(""))
         return describe_latest_recoverable_point(archive) if archive is not None else None
 
     @Route("GET", "/archive/files", role=AdminApiRole.READ, summary="The files in the archive", error_statuses=(503,))
     def archived(self) -> AsyncIterator[Sequence[ArchivedFileData]]:
-        if (archive := self._channel("").archive) is not None:
+        if (archive := get_archiver(self._channel(""))) is not None:
             archive.require_key()
         return self._lists.list_archived_files(archive)
 
@@ -221,6 +234,20 @@ class ArchiveOperations:
             )
         return VerifiedPartData(size=found.size, next_chunk=found.next_chunk, problem=found.problem or None)
 
+    def upload_problems(self) -> Iterator[Problem]:
+        """Yield a problem if this node's last attempt to upload binlog files to the archive has failed."""
+        archive = get_archiver(self._channel(""))
+        if archive is None or archive.key_error:
+            return  # Yield nothing for a wrong archive key, which is reported as a separate problem.
+        status = archive.status()
+        if status.error:
+            behind = f", {format_count_with_noun(status.files_behind, 'file')} behind" if status.files_behind else ""
+            is_unread = are_archive_counts_unknown(status.files, archive.catalogue_read_error)
+            if status.files_behind is None or (behind and is_unread):
+                behind = ", and it is unknown how far it is behind"
+            text = f"the archive is not written{behind}: {status.error}"
+            yield Problem(code=ProblemCode.ARCHIVE_BEHIND, text=text)
+
     def _require_archive_checks(self) -> ArchiveVerifier:
         if self._checks is None:
             raise ConflictError("no archive is configured")
@@ -257,3 +284,63 @@ def describe_latest_recoverable_point(archive: Archiver) -> dict[str, str | None
     """
     until, gtids = archive.latest_recoverable_point()
     return {"recoverable_until": time_text(until), "recoverable_gtid_set": str(gtids)}
+
+
+class ArchivedFileLister:
+    """Lists the archived files as `BinlogFileLister` does the stored ones, and caches their GTID sets as text."""
+
+    def __init__(self) -> None:
+        self._archived: dict[tuple[str, str], bytes] = {}
+        """A cache of the compressed GTID set texts of archived binlog files. The key is (archive object key, "before")
+        for the GTIDs executed before the file, and (archive object key, "in it") for the GTIDs in the file.
+        """
+
+    async def list_archived_files(self, archive: Archiver | None) -> AsyncIterator[Sequence[ArchivedFileData]]:
+        """Yield the archived files in batches, oldest first."""
+        files = archive.files() if archive is not None else ()
+        present = {file.key for file in files}
+        for key in [each for each in list(self._archived) if each[0] not in present]:
+            del self._archived[key]
+        for at in range(0, len(files), ARCHIVED_FILES_PER_CHUNK):
+            some = files[at : at + ARCHIVED_FILES_PER_CHUNK]
+            yield await trio.to_thread.run_sync(self._format_archived_files, some)
+
+    def _format_archived_files(self, files: Sequence[ArchivedFile]) -> Sequence[ArchivedFileData]:
+        return [
+            describe_archived_file(
+                file,
+                previous_gtids=self._cached_gtid_set_text((file.key, "before"), file.gtids_before.copy),
+                gtids=self._cached_gtid_set_text((file.key, "in it"), partial(file.after.subtract, file.gtids_before)),
+            )
+            for file in files
+        ]
+
+    def _cached_gtid_set_text(self, key: tuple[str, str], make: Callable[[], GtidSet]) -> str:
+        known = self._archived.get(key)
+        if known is not None:
+            return decompress_text(known)
+        text = str(make())
+        self._archived[key] = compress_text(text)
+        return text
+
+
+def describe_archived_file(file: ArchivedFile, *, previous_gtids: str, gtids: str) -> ArchivedFileData:
+    """Build the admin API's description of an archived binlog file. `previous_gtids` is the GTID set executed before
+    the file, and `gtids` is the set that the file contains.
+    """
+    return ArchivedFileData(
+        name=file.row.served_name,
+        size=file.row.end_position,
+        epoch=file.row.epoch,
+        complete=is_binlog_file_complete(file.row),
+        first_index=file.row.first_index,
+        previous_gtids=previous_gtids,
+        gtids=gtids,
+        missing_before=str(missing_before(file.row)) or None,
+        follows_gap=follows_accepted_gap(file.row),
+        first_time=time_text(file.row.first_time),
+        last_time=time_text(file.row.last_time),
+        object=file.key,
+        sha256=file.sha256,
+        compression=file.compression,
+    )

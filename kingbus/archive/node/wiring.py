@@ -2,13 +2,13 @@
 and the thread pools that upload, read and clean up files.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Iterator
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import trio
 
+from kingbus.admin.service.additions import Additions, ArchiveHooks
 from kingbus.archive.errors import ArchiveStorageError
 from kingbus.archive.files.backup_lists import PLACEHOLDER_BACKUP_NAME, UNKNOWN_BACKUPS_WARNING
 from kingbus.archive.files.catalogue import ArchivedFileCatalogue
@@ -28,9 +28,9 @@ from kingbus.archive.node.problems import (
     build_over_limit_problem,
     build_unreadable_problem,
 )
-from kingbus.archive.node.reads import ArchiveReaderTracker, ReadTrackingStore
-from kingbus.archive.node.refetch import Refetcher
-from kingbus.archive.node.sharing import SharingCheck
+from kingbus.archive.node.reads import ARCHIVE_READS_RPC_METHOD, ArchiveReaderTracker, ReadTrackingStore
+from kingbus.archive.node.refetch import OWED_FILES_RPC_METHOD, Refetcher
+from kingbus.archive.node.sharing import HOLDINGS_RPC_METHOD, SharingCheck
 from kingbus.archive.problems import ArchiveProblem
 from kingbus.archive.store import Store, write_test_object
 from kingbus.archive.stores.directory import DirectoryStore
@@ -41,18 +41,13 @@ from kingbus.base.problems import Problem, ProblemCode
 from kingbus.base.security.secrets import Secret
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.storage.layout import ARCHIVE_MEMORY_FILE, ARCHIVE_RECORD_FILE
-from kingbus.daemon.cluster_view import ClusterView
-from kingbus.daemon.config import ArchiveSection
+from kingbus.daemon.config import ArchiveSection, Config
 from kingbus.daemon.config.credentials import read_archive_keys
+from kingbus.daemon.features import Node
 from kingbus.daemon.startup.options import NodeOptions
-from kingbus.mysql.servers.connection import SourceConnection
-from kingbus.mysql.servers.server_info import SourceInfo
-from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.replicas.server.context import BinlogDumpRunner
 from kingbus.relay.replicas.server.served_properties import ClientVisibleProperties
 from kingbus.relay.retention.replica_needs import ARCHIVER_PSEUDO_REPLICA_NAME
-from kingbus.relay.source.choice.inquiry import SourceLoginParameters
-from kingbus.transport.transport import Transport
 
 ARCHIVE_UPLOAD_THREAD_COUNT = 3
 """The number of threads that upload to the binlog archive: one each for completed files, the file that is still
@@ -117,25 +112,12 @@ class ArchiveComponents:
     files to replicas.
     """
 
-    def __init__(
-        self,
-        store: EncryptingStore,
-        archive: ArchiveSection,
-        *,
-        relay: ChannelBinlogReader,
-        view: ClusterView,
-        transport: Transport,
-        quiet_at: Callable[[], float | None],
-        dumped: Callable[[], Iterable[str]],
-        proven_time: Callable[[], float],
-        data_dir: Path,
-        log_in: Callable[[SourceLoginParameters], Awaitable[tuple[SourceConnection, SourceInfo]]],
-    ) -> None:
-        """Build the objects that upload to, read, verify and clean up the binlog archive.
-
-        The callback `quiet_at` returns when the source server was last known to have nothing more to send. `dumped`
-        returns the binlog files that this node's replicas are currently reading. `log_in` connects to the source.
-        """
+    def __init__(self, store: EncryptingStore, config: Config, node: Node, add: Additions) -> None:
+        """Build the objects that upload to, read, verify and clean up the binlog archive, and add them to the node."""
+        archive, data_dir = config.archive, config.data_dir
+        assert archive is not None
+        relay, view, transport, channel = node.relays.default, node.view, node.transport, partial(node.api.channel, "")
+        self._leaks_rows = not archive.encrypt and config.at_rest.encrypt != "none"
         self._relay = relay
         self._view = view
         hangs = HangWatch(store.display_location)
@@ -153,7 +135,7 @@ class ArchiveComponents:
             is_serving=archive.serve,
             is_encrypted=archive.encrypt is not None,
             open_every=archive.open_every,
-            quiet_at=quiet_at,
+            quiet_at=lambda: channel().source.receiver.last_idle_heartbeat_time,
             hangs=hangs,
         )
         self.memory = ArchiveMemory(
@@ -167,7 +149,7 @@ class ArchiveComponents:
             archiver=self.archiver,
             memory=self.memory,
             runner=self._spare_runner,
-            log_in=log_in,
+            log_in=lambda login: channel().source.receiver.inquiry.connect_and_query_info(login),  # noqa: PLW0108
             transport=transport,
             others=view.other_members,
         )
@@ -177,8 +159,9 @@ class ArchiveComponents:
         self.archiver.also |= {"memory": self.memory.step, "refetch": self.refetcher.step, "test": self._test_writing}
 
         def in_use() -> list[str]:
+            dumped = (file for _, file in channel().server.connections.iter_replica_files())
             # Until a fetched file has its entry, the cleaner would take its object for a leftover.
-            return [*dumped(), *(each.row.served_name for each in self.refetcher.list_due()[:1])]
+            return [*dumped, *(each.row.served_name for each in self.refetcher.list_due()[:1])]
 
         self.reads = ArchiveReaderTracker(store=noted, dumped=in_use, transport=transport, others=view.other_members)
         self.backups = BackupListArchiver(
@@ -195,7 +178,7 @@ class ArchiveComponents:
             read=self.reads.fetch_files_read_in_cluster,
             backups=self.backups,
             keep=self._keep,
-            proven_time=proven_time,
+            proven_time=node.proven_time,
         )
         self.archiver.also["housekeeping"] = self._housekeeping.delete_expired_files_if_due
         self.checks = ArchiveVerifier(archiver=self.archiver, runner=runner, refresh=self._reload_for_verification)
@@ -228,6 +211,18 @@ class ArchiveComponents:
                 has_leader=view.has_leader,
             )
             self.archiver.also["keys"] = keys.step
+        transport.register(ARCHIVE_READS_RPC_METHOD, self.reads.report_files_being_read)
+        transport.register(HOLDINGS_RPC_METHOD, self.sharing.answer)
+        transport.register(OWED_FILES_RPC_METHOD, self.refetcher.answer)
+        add.tasks["archiver"] = self.archiver.run
+        add.problems.append(self.problems)
+        add.archive = ArchiveHooks(
+            archive=self.archiver,
+            wrap_dumper=self.wrap_dumper_with_archive,
+            list_non_replica_readers=self.files_needed_by_archiver,
+            urge=self.archiver.urge,
+            before_purge=self.memory.note_purge,
+        )
 
     async def _test_writing(self) -> None:
         """Write a test object, until that has worked once. So a follower shows that it could not archive."""
@@ -279,6 +274,9 @@ class ArchiveComponents:
         if PLACEHOLDER_BACKUP_NAME in self._relay.state.backups and not self._keep.has_no_limits:
             action = "register the backups again with kingbus backup note"
             yield Problem(code=ProblemCode.MEMBER_WARNS, text=UNKNOWN_BACKUPS_WARNING, action=action)
+        if self._leaks_rows:
+            text = "its log is encrypted, but the archive gets every row in clear text"
+            yield Problem(code=ProblemCode.ARCHIVE_CLEAR, text=text)
 
     def files_needed_by_archiver(self) -> Iterator[tuple[str, str]]:
         """On the leader, yield the archiver's name and the oldest binlog file that is not archived yet.

@@ -20,12 +20,11 @@ a running node.
 """
 
 import random
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, closing
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import trio
 
@@ -74,6 +73,7 @@ from kingbus.cluster.storage.snapshot_files import (
 from kingbus.cluster.storage.state_store import StateStore
 from kingbus.daemon.config import Config
 from kingbus.daemon.config.exposure import needs_certificates_from_start
+from kingbus.daemon.features import Join, prepare_features
 from kingbus.daemon.startup.listed_join import joins_by_itself
 from kingbus.daemon.startup.options import NodeOptions, StartRefusedError
 from kingbus.daemon.startup.peer_client import StartupPeerClient
@@ -95,9 +95,6 @@ from kingbus.daemon.startup.waiting import (
 from kingbus.daemon.trial import starts_as_trial_restore
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.state.retention import compute_rocksdb_disk_budget, limit_segment_size
-
-if TYPE_CHECKING:
-    from kingbus.archive.stores.encrypting_store import EncryptingStore
 
 _log = log.get_logger("daemon")
 
@@ -185,7 +182,8 @@ class OpenedNode:
     log_decryption_keys: LogEncryptionKeyring
     """All keys that this node has for decrypting Raft log files, even keys that none of its current files needs."""
     relay_state_machine: RelayStateMachine
-    archive: EncryptingStore | None
+    features: Sequence[Join]
+    """The functions with which the features join the node."""
     starts_as_trial_restore: bool
     """Whether this cluster starts as a test copy that may run beside the original cluster. That is the case if it was
     restored from an archive other than the archive in its own configuration.
@@ -459,7 +457,7 @@ class _StartingNode:
             store=store,
             log_decryption_keys=await runner(derive_log_encryption_keys, directory.path, self.secret),
             relay_state_machine=relays,
-            archive=await runner(_open_archive, options) if options.config.archive else None,
+            features=await runner(prepare_features, options),
             starts_as_trial_restore=await runner(starts_as_trial_restore, directory.path, options.config.archive),
             startup_cluster_key=self.peers.startup_cluster_key,
             newer_peer_authorities=self.peers.newer_peer_authorities,
@@ -506,13 +504,6 @@ def _log_start(options: NodeOptions, prepared: BootstrapResult) -> None:
             "this node starts a new cluster by itself: initial-cluster names no other",
             hint="To form one cluster of several nodes, list all of them in initial-cluster, or use kingbus join.",
         )
-
-
-def _open_archive(options: NodeOptions) -> EncryptingStore:
-    # Import the archive's modules here, so that a node without an archive never loads them.
-    from kingbus.archive.node.wiring import create_archive_store
-
-    return create_archive_store(options)
 
 
 def open_raft_log(

@@ -34,6 +34,7 @@ from kingbus.cluster.storage.layout import (
     RESTORE_IN_PROGRESS_MARKER_FILE,
 )
 from kingbus.daemon.config.loading import load
+from kingbus.daemon.features import load_features
 from kingbus.daemon.identity import draw_log_id
 from kingbus.daemon.startup.listed_join import ask_to_be_added
 from kingbus.daemon.startup.options import NodeOptions
@@ -153,11 +154,9 @@ class WaitingRoom:
                 nursery.start_soon(ask_to_be_added, options.config, admission, visitors.transport, self._runner)
             if config.joins_by_itself and was_blank:
                 nursery.start_soon(watch_file)
-            if options.config.archive is not None and admission.may_found:
-                # A node without an archive never loads the archive's modules.
-                from kingbus.archive.node.start_check import watch_archive
-
-                await nursery.start(watch_archive, options, admission)
+            for feature in load_features():
+                if feature.watch_founding is not None and admission.may_found:
+                    await nursery.start(feature.watch_founding, options, admission)
             noticed_at = trio.current_time() + listen_seconds + UNNOTICED_SECONDS
             prepared = await inquiry.run(report)
             nursery.cancel_scope.cancel()

@@ -16,6 +16,7 @@ from kingbus.admin.members.join_tokens import JOIN_RPC_METHOD as JOIN_METHOD
 from kingbus.admin.members.join_tokens import JoinCallHandler
 from kingbus.admin.members.listed_nodes import LISTED_JOIN_RPC_METHOD
 from kingbus.admin.members.stopping import STOP_RPC_METHOD
+from kingbus.admin.service.additions import Additions
 from kingbus.admin.service.forwarding import FORWARD_RPC_METHOD as ADMIN_METHOD
 from kingbus.admin.service.operations import AdminOperationRegistry, NodeServices
 from kingbus.admin.status.admin_ports import probe_down_members
@@ -37,6 +38,7 @@ from kingbus.daemon.configured.initial import ConfiguredChannelCreator
 from kingbus.daemon.configured.reload import PasswordReloader
 from kingbus.daemon.cpu import CpuReporter
 from kingbus.daemon.endpoints import HttpEndpoints
+from kingbus.daemon.features import Node
 from kingbus.daemon.gauges import ScrapeTimeGauges
 from kingbus.daemon.host_names import HostNames
 from kingbus.daemon.identity import ServerIdentityGenerator
@@ -71,6 +73,7 @@ class ControlPlane:
         identity: ServerIdentityGenerator,
         channels: AllChannelsView,
         configured_channels: ConfiguredChannelCreator,
+        added: Additions,
     ) -> None:
         config, relays, node = opened.options.config, opened.relay_state_machine, consensus.node
         self.authentication = _build_authentication(opened, consensus)
@@ -102,13 +105,12 @@ class ControlPlane:
             cpu=self.cpu,
             webhook=self.webhook,
             storage_capacity=retention.capacity,
-            archive_components=retention.archiving,
+            of_features=added.problems,
             configured_channels=configured_channels,
             files=self.files.offers,
             overruled_files=self.files,
             channels=channels,
         )
-        archiving = retention.archiving
         self.operations: AdminOperationRegistry = AdminOperationRegistry(
             name=opened.bootstrap_result.identity.name,
             version=__version__,
@@ -144,10 +146,20 @@ class ControlPlane:
                     digest_at=relays.wait_for_state_hash_at_index,
                     runner=runner,
                 ),
-                archive_checks=archiving.checks if archiving is not None else None,
-                copy_backup_list_to_archive=archiving.backups.sync_list_after_change if archiving is not None else None,
             ),
+            added=added,
         )
+        joined = Node(
+            raft=node,
+            relays=relays,
+            view=consensus.view,
+            transport=consensus.transport,
+            api=self.operations,
+            proven_time=retention.timekeeper.now,
+            certificates=security.certificates.states,
+        )
+        for join in opened.features:
+            join(joined, added)
         self.journal = JournalWriter(
             node=node,
             relays=relays,
@@ -155,6 +167,7 @@ class ControlPlane:
             seen=retention.purger.seen,
             repairs=retention.repairs.pop_reported_repairs,
             examiner=self.operations.examiner,
+            tell_source_story=added.tell_source_story,
             clock=partial(read_voters_time, node),
         )
         self.end_postponed_tls = partial(

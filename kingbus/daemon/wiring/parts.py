@@ -1,25 +1,24 @@
 """Constructs all components of a node at startup, in dependency order.
 
-Three dependencies are circular, and are resolved with a `LateBoundReference`:
+Some components get a function that returns one which is built later, because they depend on each other:
 * The transport between members needs the cluster key, but that key arrives over the transport.
-* The binlog purger and the certificate managers need all replication channels, but each channel
+* The binlog purger, the certificate managers and the admin operations need all replication channels, but each channel
   uses them.
-* Each channel calls the admin operations, but those operations report on all channels.
+* The certificate managers call the admin operations, but those report on the certificates.
 """
 
 from functools import partial
 
 from kingbus import __version__
-from kingbus.admin.service.operations import AdminOperationRegistry
+from kingbus.admin.service.additions import Additions
 from kingbus.base.pb.command_pb2 import MemberAttributes
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.daemon.attributes import MemberAttributePublisher
-from kingbus.daemon.channel import Channel, ChannelArchiveHooks, SharedChannelDependencies
+from kingbus.daemon.channel import Channel, SharedChannelDependencies
 from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.channels import ChannelManager
 from kingbus.daemon.configured.given_password import PasswordDigestStore
 from kingbus.daemon.configured.initial import ConfiguredChannelCreator, FirstAdmin
-from kingbus.daemon.deferred import LateBoundReference
 from kingbus.daemon.duties import LeaderFitnessChecker
 from kingbus.daemon.identity import ServerIdentityGenerator
 from kingbus.daemon.reopening import NodeReopenController
@@ -31,7 +30,6 @@ from kingbus.daemon.wiring.consensus import ConsensusComponents
 from kingbus.daemon.wiring.control_plane import ControlPlane
 from kingbus.daemon.wiring.retention import RetentionComponents
 from kingbus.daemon.wiring.security import SecurityComponents
-from kingbus.recover.node.expiry import RecoveryExpiryManager
 from kingbus.relay.state.command import COMMAND_FORMAT_VERSION_MAX
 
 
@@ -43,30 +41,54 @@ class NodeComponents:
     def __init__(
         self, opened: OpenedNode, sockets: BoundNodeSockets, runner: BlockingCallRunner, reopening: NodeReopenController
     ) -> None:
-        security = LateBoundReference[SecurityComponents]()
-        channels = LateBoundReference[ChannelManager]()
-        operations = LateBoundReference[AdminOperationRegistry]()
+        added = Additions()
         config, relays = opened.options.config, opened.relay_state_machine
-        channel_view = AllChannelsView(channels)
+        channel_view = AllChannelsView(lambda: self.channels)
 
         self.consensus = ConsensusComponents(
-            opened, runner, PeerTlsPolicy(security, opened.startup_cluster_key), reopening
+            opened, runner, PeerTlsPolicy(lambda: self.security, opened.startup_cluster_key), reopening
         )
         node, view = self.consensus.node, self.consensus.view
-        self.retention = RetentionComponents(opened, runner, self.consensus, channel_view)
-        self.security = SecurityComponents(
+        self.retention = RetentionComponents(opened, runner, self.consensus, channel_view, added)
+        self.security: SecurityComponents = SecurityComponents(
             opened,
             runner,
             sockets=sockets,
             consensus=self.consensus,
             channels=channel_view,
-            operations=operations,
+            operations=lambda: self.control.operations,
             proven_time=self.retention.timekeeper.now,
         )
-        security.set_target_once(self.security)
 
         passwords = PasswordDigestStore(opened.directory)
         self._identity = ServerIdentityGenerator(node, relays, agreed=opened.bootstrap_result.identity.log_id)
+        node.handover.duties = LeaderFitnessChecker(
+            transport=self.consensus.transport,
+            room=self.consensus.room,
+            channels=channel_view,
+            damages=opened.store.damages,
+        )
+        self._configured_channels = ConfiguredChannelCreator(
+            config,
+            node=node,
+            relays=relays,
+            operations=lambda: self.control.operations,
+            passwords=passwords,
+            runner=runner,
+        )
+
+        self.control: ControlPlane = ControlPlane(
+            opened,
+            runner,
+            sockets=sockets,
+            consensus=self.consensus,
+            retention=self.retention,
+            security=self.security,
+            identity=self._identity,
+            channels=channel_view,
+            configured_channels=self._configured_channels,
+            added=added,
+        )
         shared = SharedChannelDependencies(
             options=opened.options,
             node=node,
@@ -74,7 +96,7 @@ class NodeComponents:
             cluster_view=view,
             server_id_seed=opened.bootstrap_result.identity.original_cluster_id,
             identity_generator=self._identity,
-            get_admin_operations=operations,
+            operations=self.control.operations,
             binlog_purger=self.retention.purger,
             storage_capacity=self.retention.capacity,
             key_distribution=self.security.cluster_key_distributor,
@@ -87,43 +109,15 @@ class NodeComponents:
             wait_for_current_accounts=self.consensus.freshness.wait,
             log_comparer=self.consensus.comparer,
             starts_as_trial_restore=opened.starts_as_trial_restore,
-            archive_hooks=_build_channel_extras(self.retention),
         )
-        self.channels = ChannelManager(relays=relays, build=partial(Channel, shared), changed=view.changed)
-        channels.set_target_once(self.channels)
-        node.handover.duties = LeaderFitnessChecker(
-            transport=self.consensus.transport,
-            room=self.consensus.room,
-            channels=channel_view,
-            damages=opened.store.damages,
+        self.channels: ChannelManager = ChannelManager(
+            relays=relays, build=partial(Channel, shared), changed=view.changed
         )
-        self._configured_channels = ConfiguredChannelCreator(
-            config, node=node, relays=relays, operations=operations, passwords=passwords, runner=runner
-        )
-
-        self.control = ControlPlane(
-            opened,
-            runner,
-            sockets=sockets,
-            consensus=self.consensus,
-            retention=self.retention,
-            security=self.security,
-            identity=self._identity,
-            channels=channel_view,
-            configured_channels=self._configured_channels,
-        )
-        operations.set_target_once(self.control.operations)
+        self.control.operations.collect_operations()
 
         self._attributes = self._build_attribute_publisher(opened, channel_view)
         self._first_admin = FirstAdmin(
             opened.options, relays=relays, forward=self.control.operations.forward, runner=runner
-        )
-        self._recoveries = RecoveryExpiryManager(
-            node=node,
-            relays=relays,
-            operations=self.control.operations.recoveries,
-            channels=channel_view.channels_by_name,
-            proven_time=self.retention.timekeeper.now,
         )
 
     def _build_attribute_publisher(self, opened: OpenedNode, channels: AllChannelsView) -> MemberAttributePublisher:
@@ -158,7 +152,7 @@ class NodeComponents:
             "key rotation": self.security.rotation.step,
             "first administrator": self._first_admin.step,
             "channels": self._configured_channels.add_missing_channels,
-            "recoveries": self._recoveries.step,
+            **self.control.operations.added.steps,
         }
 
     async def _set_up_identity_and_key(self) -> None:
@@ -171,14 +165,3 @@ class NodeComponents:
         self.consensus.transport.disconnect_other_logs()
         if await self._identity.step():
             await self.security.cluster_key_distributor.step()
-
-
-def _build_channel_extras(retention: RetentionComponents) -> ChannelArchiveHooks:
-    archiving = retention.archiving
-    if archiving is None:
-        return ChannelArchiveHooks()
-    return ChannelArchiveHooks(
-        archive=archiving.archiver,
-        wrap_dumper=archiving.wrap_dumper_with_archive,
-        list_non_replica_readers=archiving.files_needed_by_archiver,
-    )

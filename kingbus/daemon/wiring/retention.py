@@ -1,11 +1,9 @@
-"""Constructs the components that manage a node's stored binlog files: archiving, purging of old files, and tracking of
+"""Constructs the components that manage a node's stored binlog files: purging of old files, and tracking of
 disk usage.
 """
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING
-
 from kingbus.admin.journal.repairs import RepairReporter
+from kingbus.admin.service.additions import Additions
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.daemon.capacity import StorageCapacity
 from kingbus.daemon.channel_view import AllChannelsView
@@ -25,17 +23,19 @@ from kingbus.relay.retention.purger import BinlogPurger
 from kingbus.relay.retention.replica_tracker import RETENTION_RPC_METHOD as RETENTION_METHOD
 from kingbus.relay.state.retention import RetentionPolicy
 
-if TYPE_CHECKING:
-    from kingbus.archive.node.wiring import ArchiveComponents
-
 
 class RetentionComponents:
-    """Builds and holds the components that manage a node's stored binlogs: archiving, purging, packing, repair, and
+    """Builds and holds the components that manage a node's stored binlogs: purging, packing, repair, and
     tracking which files replicas still need.
     """
 
     def __init__(
-        self, opened: OpenedNode, runner: BlockingCallRunner, consensus: ConsensusComponents, channels: AllChannelsView
+        self,
+        opened: OpenedNode,
+        runner: BlockingCallRunner,
+        consensus: ConsensusComponents,
+        channels: AllChannelsView,
+        added: Additions,
     ) -> None:
         config, identity = opened.options.config, opened.bootstrap_result.identity
         node, transport, view = consensus.node, consensus.transport, consensus.view
@@ -46,7 +46,7 @@ class RetentionComponents:
             runner=runner,
             sources=channels.read_source_clocks,
         )
-        self.archiving = _build_archiving(opened, consensus, channels, self.timekeeper.now)
+        self._added = added
         self.replica_memory = KnownReplicasFile(
             opened.directory,
             cluster_id=identity.cluster_id,
@@ -73,8 +73,8 @@ class RetentionComponents:
             hosts=channels.replica_uuids_and_hosts,
             departures=channels.pop_replica_disconnects,
             doubtful_needs=self.replica_memory.list_doubtful_needs,
-            urge_archive=self.archiving.archiver.urge if self.archiving else str,
-            before_purge=self.archiving.memory.note_purge if self.archiving else None,
+            urge_archive=lambda: added.archive.urge(),  # noqa: PLW0108 - the archive joins later
+            before_purge=self._tell_archive_of_purge,
         )
         self.purger.replicas.save = self.replica_memory.save_if_changed
         self.packer = PackingTask(opened.store, view)
@@ -118,31 +118,6 @@ class RetentionComponents:
         transport.register(REPLICAS_METHOD, self.neighbours.handle_replica_report_rpc)
         transport.register(DRAIN_RPC_METHOD, self.neighbours.handle_drain_rpc)
 
-
-def _build_archiving(
-    opened: OpenedNode, consensus: ConsensusComponents, channels: AllChannelsView, proven_time: Callable[[], float]
-) -> ArchiveComponents | None:
-    section = opened.options.config.archive
-    if opened.archive is None or section is None:
-        return None
-    from kingbus.archive.node.reads import ARCHIVE_READS_RPC_METHOD
-    from kingbus.archive.node.refetch import OWED_FILES_RPC_METHOD
-    from kingbus.archive.node.sharing import HOLDINGS_RPC_METHOD
-    from kingbus.archive.node.wiring import ArchiveComponents
-
-    archiving = ArchiveComponents(
-        opened.archive,
-        section,
-        relay=opened.relay_state_machine.default,
-        view=consensus.view,
-        transport=consensus.transport,
-        quiet_at=channels.default_source_last_idle_at,
-        dumped=channels.default_channel_files_in_use,
-        data_dir=opened.options.config.data_dir,
-        proven_time=proven_time,
-        log_in=channels.connect_to_default_source,
-    )
-    consensus.transport.register(ARCHIVE_READS_RPC_METHOD, archiving.reads.report_files_being_read)
-    consensus.transport.register(HOLDINGS_RPC_METHOD, archiving.sharing.answer)
-    consensus.transport.register(OWED_FILES_RPC_METHOD, archiving.refetcher.answer)
-    return archiving
+    async def _tell_archive_of_purge(self, first_index: int) -> None:
+        if (before_purge := self._added.archive.before_purge) is not None:
+            await before_purge(first_index)

@@ -4,6 +4,7 @@
 |---|---|
 | `register` | how all of this joins a node, and each of its channels |
 | `instances`, `instance_watch` | the recorded database servers, and what the leader sees of them |
+| `server_routes` | the routes with which any node shows them |
 | `suspects`, `suspect_advice` | servers with possibly incomplete data, and what to do about them |
 | `stopped_replicas` | when a recorded replica counts as stopped |
 | `differences` | how the guards find the candidates to differ from the source |

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from kingbus.admin.channels.models import Failover, SourceSettings
+from kingbus.admin.service.additions import SqlSourceChange
 from kingbus.base.errors import KingbusError
 from kingbus.failover.node import models
 
@@ -37,6 +38,8 @@ def approval_change_for_request(request: object) -> ApprovedAddressesChange | No
     match request:
         case SourceSettings() if request.addresses:
             add = request.addresses
+        case SqlSourceChange():
+            add = list(request.addresses)
         case Failover(to=str(address)) | models.BeginPromotion(candidate=address):
             add = [address]
         case models.AdvancePromotion(fenced=models.FencedServer(address=address)):
@@ -58,12 +61,12 @@ def approval_change_for_request(request: object) -> ApprovedAddressesChange | No
 
 @asynccontextmanager
 async def with_address_approvals(
-    forward: Callable[[str, str, object], Awaitable[Any]], named: ApprovedAddressesChange | None, *, is_admin: bool
+    forward: Callable[[str, str, object], Awaitable[Any]], request: object, is_admin: bool
 ) -> AsyncIterator[None]:
     """Wrap an admin request that names database servers. If an administrator sent it, then after it succeeds, update
     the list of addresses at which automatic failover may log in. Requests from other users never add to that list.
     """
-    if named is None:
+    if (named := approval_change_for_request(request)) is None:
         yield
         return
 

@@ -306,16 +306,11 @@ class GuardOperations:
         found.secrets_revisions = {each.name: each.secrets_revision for each in reports if each.secrets_revision}
         return found, obstacle
 
-    def doubt_safety(self, *, is_stored: bool) -> str:
-        """Return why it is unknown whether the source's commits have waited for the relay, or ""."""
-        if not is_stored:
-            return "the relay has not seen semi-sync protect them"
+    def have_watched_outage(self) -> bool:
+        """Tell whether a guard has seen the source's commits wait for the relay throughout its last outage."""
         # A guard that has been told of the outage names a candidate only if it has watched the source through it.
         reports = [report for name, (_, report) in self._recent_guard_reports().items() if name in self._answered]
-        is_witnessed = any(report.candidate for report in reports)
-        if is_witnessed or self.reach.is_checked_since_outage():
-            return ""
-        return "the relay was down and has not caught up with the source since, so semi-sync may have been off"
+        return any(report.candidate for report in reports)
 
     def has_guard_lost_sight(self) -> bool:
         """Tell whether a guard that ran before the relay's last outage could not watch the source through it."""

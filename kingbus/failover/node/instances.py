@@ -13,8 +13,7 @@ from pydantic import Field
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError
 from kingbus.admin.api.schema import OfChannel
-from kingbus.admin.channels import filtered_replicas
-from kingbus.admin.channels.models import CandidateData, ChangeApprovals, CompareCandidates, InstanceData
+from kingbus.admin.channels.models import CandidateData, ChangeApprovals, CompareCandidates, InstanceData, NameServer
 from kingbus.admin.channels.source_switch import SourceFailover, copy_with_addresses, next_failover_address
 from kingbus.admin.channels.stored_source import (
     StoredSourceSettings,
@@ -35,7 +34,6 @@ from kingbus.failover.fitness import PromotionObstacleKind
 from kingbus.failover.node import models
 from kingbus.failover.node.approvals import CHANGE_APPROVALS_PATH
 from kingbus.failover.node.instance_watch import DatabaseServerMonitor
-from kingbus.failover.node.models import NameServer
 from kingbus.failover.node.suspect_advice import REBUILD_FROM_DUMP
 from kingbus.mysql.servers.group import candidate_source_addresses
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE
@@ -62,7 +60,6 @@ from kingbus.relay.state.suspects import SUSPECT_REASON_CHARS_MAX, describe_data
 
 INSTANCES_PATH: Final = "/instances"
 CANDIDATES_PATH: Final = "/binlog/syncer/candidates"
-FILTERED_REPLICA_PATH: Final = "/internal/source/filtered"
 
 
 class ListInstances(OfChannel):
@@ -80,14 +77,6 @@ class Maintenance(OfChannel):
     """
 
     seconds: Annotated[int, Field(ge=0, le=30 * 86400)]
-
-
-class FilteredReplica(NameServer):
-    """A report from one node to the Raft leader that a replica has connected as a user who is limited by `--tables`.
-    Such a replica has incomplete data and must not become the source.
-    """
-
-    user: Annotated[str, Field(min_length=1)]
 
 
 def _word_maintenance(body: Mapping[str, object]) -> str:
@@ -259,7 +248,7 @@ class DatabaseServerOperations:
         summary="Record that a former source is a replica again",
         audit_words="report that an old source has rejoined",
     )
-    async def note_rejoined(self, request: models.NameServer) -> str:
+    async def note_rejoined(self, request: NameServer) -> str:
         identity = request.server_uuid.lower()
         if self.records.is_source_chosen:
             await self.records.update_source_choice(
@@ -400,16 +389,6 @@ class DatabaseServerOperations:
         if all(each.address != request.address for each in self.records.list_recorded_servers()):
             raise _server_not_recorded_error(request.address)
         return await self.forget_candidate(models.ForgetCandidate(mysql_addr=request.address))
-
-    @ForwardedLeaderOperation("PUT", FILTERED_REPLICA_PATH)
-    async def note_filtered(self, request: FilteredReplica) -> str:
-        """Record that a replica receives only some tables and so must not become the source. This happens before the
-        replica is sent its first filtered event.
-        """
-        async with self.stored.lock:
-            config = self.relay.state.source_config or SourceConfig()
-            await filtered_replicas.add_filtered_replica(self.records, config, request.server_uuid, request.user)
-        return ""
 
 
 def _row_loss_blocking_promotion(choice: SourceChoice, found: PromotionAssessment) -> str | None:

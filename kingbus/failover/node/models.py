@@ -156,12 +156,6 @@ class Rewound(OfChannel):
     file: Annotated[str, Field(max_length=300)]
 
 
-class NameServer(OfChannel):
-    """A request that identifies a server by its uuid. For MariaDB the uuid is `mariadb-server-ID`."""
-
-    server_uuid: Annotated[str, Field(pattern=r"^[0-9A-Za-z-]{1,64}$")]
-
-
 class ForgetCandidate(OfChannel):
     """A request to remove an address from the list of servers that the relay may use as its replication source."""
 

@@ -16,6 +16,7 @@ from kingbus.admin.api.errors import ConflictError, NotFoundError
 from kingbus.admin.api.schema import Data, HostPort, OfChannel
 from kingbus.admin.channels import filtered_replicas
 from kingbus.admin.channels.ahead_readers import AheadReaderOperations
+from kingbus.admin.channels.models import NameServer
 from kingbus.admin.channels.stored_source import StoredSourceSettings
 from kingbus.admin.common.operation import LeaderRoute, LostReplyRetryRule
 from kingbus.base.delay import own_delay
@@ -23,7 +24,6 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.base.texts import escape_and_truncate
 from kingbus.failover.fitness import channel_connects_to
-from kingbus.failover.node import models
 from kingbus.failover.node.models import ReasonText, ServerIdentity
 from kingbus.mysql.servers.facts import ServerDurabilityReport
 from kingbus.mysql.servers.replica_status import ReplicaStatus
@@ -255,7 +255,7 @@ class PossibleRowLossOperations:
         "`kingbus instance verify HOST:PORT --as USER` for that.",
         retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
-    async def note_reseeded(self, request: models.NameServer) -> str:
+    async def note_reseeded(self, request: NameServer) -> str:
         identity = request.server_uuid.lower()
         # A node may refuse a diverged replica a moment before the regular review marks it.
         await self._ahead.review()

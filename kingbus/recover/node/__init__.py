@@ -1,7 +1,11 @@
-"""Admin operations for point-in-time recovery.
+"""Admin operations for searches of the log, and for point-in-time recovery.
 
-`register` adds them to a node.
-`recoveries` has the routes, and creates the temporary users for whom the binary log stops at the recovery's target.
-`plan` works out how to roll a backup forward to that target. `filter_plan` predicts the effects of recovering only some
-tables.
+| module | contains |
+|---|---|
+| `register` | how these join a node |
+| `find_routes`, `range_routes` | searching the log, and reading parts of it |
+| `table_names` | the tables in the log, for the check of a user's `--tables` |
+| `recoveries`, `expiry` | the temporary users for whom the binary log stops at a recovery's target; when they end |
+| `plan` | how to roll a backup forward to that target |
+| `filter_plan` | the effects of recovering only some tables |
 """

@@ -9,11 +9,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from kingbus.admin.channels.channel import Channel
 from kingbus.base import log
 from kingbus.base.pb.command_pb2 import User
 from kingbus.cluster.node.clocks import read_voters_time
 from kingbus.cluster.node.raft_driver import RaftDriver
-from kingbus.daemon.channel import Channel
 from kingbus.recover.node.recoveries import UNUSED_RECOVERY_EXPIRY_SECONDS, RecoveryOperations
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.replicas.dump.request import STATE_ALL_SENT

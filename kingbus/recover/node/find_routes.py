@@ -20,6 +20,7 @@ from kingbus.admin.http.access import AsgiSend
 from kingbus.admin.http.long_reply import StreamedReply
 from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.archive.errors import ArchiveEncryptionKeyError, ArchiveStorageError
+from kingbus.archive.node.routes import get_archiver
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
 from kingbus.recover.search.commit_times import MICROSECONDS_PER_SECOND
@@ -144,7 +145,7 @@ class _BinlogSearchResponse(StreamedReply):
         found = self._operations.channel(self._channel)
         try:
             log = await open_log_with_archive(
-                found.relay, found.archive, retry_for_seconds=0, answer_seconds=ARCHIVE_READ_SECONDS_MAX
+                found.relay, get_archiver(found), retry_for_seconds=0, answer_seconds=ARCHIVE_READ_SECONDS_MAX
             )
         except ArchiveStorageError as error:
             if isinstance(error, ArchiveEncryptionKeyError) and await self._may_match_purged_files(found.relay):
@@ -153,8 +154,8 @@ class _BinlogSearchResponse(StreamedReply):
                 "transactions in purged binlog files may be missing, because only the log was "
                 f"searched, not the archive: {error}"
             )
-        if found.archive and found.archive.catalogue.locked and await self._may_match_purged_files(log):
-            found.archive.catalogue.require_all_encryption_keys()
+        if (archive := get_archiver(found)) and archive.catalogue.locked and await self._may_match_purged_files(log):
+            archive.catalogue.require_all_encryption_keys()
         return log, ""
 
     async def _may_match_purged_files(self, log: ReadableBinlog) -> bool:

@@ -14,6 +14,7 @@ from pydantic import Field, StrictBool, model_validator
 from kingbus.admin.api.errors import BadRequestError
 from kingbus.admin.api.schema import GTID_SET_CHARACTERS_MAX, Data, OfChannel, Tables, time_text
 from kingbus.admin.channels.channel import Channel
+from kingbus.archive.node.routes import get_archiver
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.base.inputs.units import parse_time
@@ -230,7 +231,7 @@ async def build_recovery_plan(
     which the relay has all of the source's transactions, if known. Raises BadRequestError for invalid GTIDs, and passes
     on the errors of locating the target and of planning.
     """
-    archive, state = channel.archive, channel.relay.state
+    archive, state = get_archiver(channel), channel.relay.state
     served = archive if archive is not None and archive.status().serves_replicas else None
     log = await open_log_with_archive(channel.relay, served)
     left_out = _parse_gtid_list("without", request.without)

@@ -19,6 +19,7 @@ from kingbus.admin.common.operation import ChannelName, QueryParameter, Route
 from kingbus.admin.http.access import AsgiSend
 from kingbus.admin.http.long_reply import StreamedReply
 from kingbus.admin.service.operations import AdminOperationRegistry
+from kingbus.archive.node.routes import get_archiver
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.base.pb.record_pb2 import FileRow
@@ -165,11 +166,11 @@ class _BinlogRangeResponse(StreamedReply):
         relay = self._channel.relay
         held = relay.state.find_file_by_name(self._file)
         is_whole = held is not None and not held.cut_position
-        log = await open_log_with_archive(relay, None if is_whole else self._channel.archive)
+        log = await open_log_with_archive(relay, None if is_whole else get_archiver(self._channel))
         file = log.state.find_file_by_name(self._file)
         if file is None:
-            if self._channel.archive is not None:
-                self._channel.archive.catalogue.require_all_encryption_keys()
+            if (archive := get_archiver(self._channel)) is not None:
+                archive.catalogue.require_all_encryption_keys()
             raise NotFoundError(f"no such file: {self._file}")
         await self.send_status_and_headers(send)
         try:

@@ -38,6 +38,7 @@ from kingbus.admin.common.operation import (
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.status.models import LogEndData, RecoveryData
 from kingbus.admin.users.capture import enforce_table_patterns_size_limit
+from kingbus.archive.node.routes import get_archiver
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.logins import USER_CHARACTERS_MAX
 from kingbus.base.inputs.times import parse_time as parse_moment
@@ -342,7 +343,7 @@ class RecoveryOperations:
             received_until = await self._wait_for_received_up_to_time(request.channel, request.until_seconds)
         await catch_up(self.node)
         channel = self.channel(request.channel)
-        log = await open_log_with_archive(channel.relay, channel.archive)
+        log = await open_log_with_archive(channel.relay, get_archiver(channel))
         if request.before is not None:
             return RecoveryEndAtTime(end=await find_recovery_stop_position(log, before=transactions(request.before)))
         if request.after is not None:

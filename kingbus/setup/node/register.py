@@ -1,5 +1,13 @@
-"""How the feature `setup` joins a node."""
+"""How `kingbus setup` joins a node."""
+
+from kingbus.admin.service.additions import Additions
+from kingbus.daemon.features import Feature, Node
+from kingbus.setup.node.site_revision import SiteRevisionOperations
 
 
-def register() -> None:
-    """Add the feature to a node that starts."""
+def register() -> Feature:
+    return Feature(join=_join)
+
+
+def _join(node: Node, add: Additions) -> None:
+    add.subjects.append(SiteRevisionOperations(node=node.raft, relays=node.relays))

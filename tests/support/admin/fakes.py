@@ -4,9 +4,11 @@ Two of them joined by `FakeTransport` stand for a leader and a follower.
 """
 
 import functools
+import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
 import trio
@@ -16,6 +18,7 @@ from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.http.page.events import collect_audit_words
 from kingbus.admin.keys.announcements import KeyAndCertificateAnnouncer
 from kingbus.admin.keys.rotation import KeyRotationOperations
+from kingbus.admin.service.additions import Additions
 from kingbus.admin.service.operations import AdminOperationRegistry, NodeServices
 from kingbus.admin.status.cluster_status import STATUS_RPC_METHOD as STATUS_METHOD
 from kingbus.admin.status.history import HISTORY_RPC_METHOD as HISTORY_METHOD
@@ -35,6 +38,7 @@ from kingbus.cluster.node.errors import JoiningNodeUnreachableError, NotLeaderEr
 from kingbus.cluster.node.lag import MemberLag
 from kingbus.cluster.node.status import NodeStatus, PeerStatus, SnapshotCatchUpProgress
 from kingbus.cluster.storage.at_rest import LogEncodingStatus
+from kingbus.daemon.features import Node, load_features
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.protocol.errors import MySQLError
 from kingbus.mysql.servers.errors import SourceDownError, SourceRefusedError, SourceUnreachableError
@@ -682,6 +686,13 @@ class FakeArchive:
     def files(self) -> list[FakeArchivedFile]:
         return [FakeArchivedFile()]
 
+    def list_file_rows(self) -> list[FileRow]:
+        return [each.row for each in self.files()]
+
+    @property
+    def is_serving(self) -> bool:
+        return self.status().serves_replicas
+
     def is_file_archived(self, row: FileRow) -> bool:
         return row.ordinal == 1
 
@@ -740,6 +751,11 @@ class Member1:
     channel: FakeChannel
     announcements: KeyAndCertificateAnnouncer
 
+    def subject[T](self, kind: type[T]) -> T:
+        """The object of this class that a feature has added to the node, or to its channel."""
+        found = (*self.operations.added.subjects, *self.channel.source.subjects.values())
+        return next(each for each in found if isinstance(each, kind))
+
 
 class Pair:
     """Two members; n1 leads."""
@@ -774,19 +790,6 @@ class Pair:
         listener = FakeListener(node)
         identity = FakeIdentity()
         keys = FakeKeys(self.secret)
-        source = SourceOperations(
-            node=node,
-            relays=node,
-            channel=0,
-            receiver=receiver,
-            identity=identity,
-            keys=keys,
-            ask_member=lambda *asked: operations.reach.ask("", *asked),
-            access=None,
-            forward=lambda *request, **options: operations.forward(*request, **options),  # noqa: PLW0108 - set below
-            known_readers=tuple,
-        )
-        channel = FakeChannel(relay=node, listener=listener, source=source)
         operations = AdminOperationRegistry(
             name=name,
             version="1.2.3",
@@ -796,7 +799,10 @@ class Pair:
             channels=lambda: {"": channel},
             purger=purger,
             rotation=KeyRotationOperations(
-                node=node, relays=node, keys=keys, reseal_passwords=source.stored.reencrypt_password
+                node=node,
+                relays=node,
+                keys=keys,
+                reseal_passwords=lambda: source.stored.reencrypt_password(),  # noqa: PLW0108 - set below
             ),
             election_timeout=ELECTION_SECONDS,
             health=NodeHealthCallbacks(
@@ -805,7 +811,35 @@ class Pair:
                 get_storage_encoding=lambda: self.at_rest,
             ),
             services=NodeServices(check_joiner_reachable=self._dial_back, move_replicas_off_member=self._drain),
+            added=Additions(),
         )
+        joined = Node(
+            raft=node,
+            relays=node,
+            view=None,
+            transport=self.transport,
+            api=operations,
+            proven_time=time.time,
+            certificates=tuple,
+        )
+        for feature in load_features():
+            feature.join(joined, operations.added)
+        source = SourceOperations(
+            node=node,
+            relays=node,
+            channel=0,
+            name="",
+            receiver=receiver,
+            identity=identity,
+            keys=keys,
+            ask_member=partial(operations.reach.ask, ""),
+            access=None,
+            forward=operations.forward,
+            known_readers=tuple,
+            parts=operations.added.channel_parts,
+        )
+        channel = FakeChannel(relay=node, listener=listener, source=source)
+        operations.collect_operations()
         announcements = KeyAndCertificateAnnouncer(node=node, relays=node)
         listener.operations = operations
         self.transport.handlers[node.id] = operations.handle_call

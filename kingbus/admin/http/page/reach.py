@@ -28,8 +28,8 @@ def archive_file_range(channel: Channel) -> Reach | None:
     """Return the oldest archived binlog file and the number of archived files, for the status page.
     Return None if there is no archive or it is empty.
     """
-    files = channel.archive.files() if channel.archive is not None else []
-    return _build_file_range(files[0].row, len(files)) if files else None
+    files = channel.archive.list_file_rows() if channel.archive is not None else []
+    return _build_file_range(files[0], len(files)) if files else None
 
 
 def _build_file_range(oldest: FileRow, files: int) -> Reach:

@@ -102,6 +102,7 @@ class PrimaryReads:
 
     channel: Callable[[str], Channel]
     forward: Forward
+    read_as_leader: Callable[[str], Awaitable[str]]
     leader_id: Callable[[], int]
     is_leading: Callable[[], bool]
     changed: Callable[[], trio.Event]
@@ -164,7 +165,7 @@ class PrimaryReads:
 
     async def _read_address(self, channel: str) -> Verdict | None:
         with suppress(KingbusError):
-            return Verdict((await self.channel(channel).source.promotions.read_current_source_address()).lower())
+            return Verdict((await self.read_as_leader(channel)).lower())
         return None
 
     async def _read_verdict(self, channel: str) -> Verdict | None:

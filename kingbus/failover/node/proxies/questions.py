@@ -17,11 +17,11 @@ from kingbus.admin.api.errors import NotFoundError, UnavailableError, body_of, n
 from kingbus.admin.http.access import AsgiApp, AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.http.connection import GIVE_WAY_SCOPE_KEY
 from kingbus.admin.http.pacing import Turnstile
-from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.base import metrics
-from kingbus.failover.node.proxies.primary_reads import PRIMARY_CHECK_SECONDS_MAX, canonical_address
+from kingbus.failover.node.proxies.primary_reads import PRIMARY_CHECK_SECONDS_MAX, PrimaryReads, canonical_address
 from kingbus.failover.node.proxies.primary_watch import CROWD_DENIAL_SECONDS, NOBODY, Answer, PrimaryWatch, Question
 from kingbus.failover.node.proxies.routes import Book, Follower
+from kingbus.failover.node.proxies.table import ProxyTable
 
 WAIT_SECONDS: Final = 22.0, 28.0
 """The range of the time for which a question waits if nothing changes. conf/haproxy.cfg allows 32 s."""
@@ -68,10 +68,11 @@ class ProxyQuestions:
     """
 
     def __init__(
-        self, others: AsgiApp, operations: AdminOperationRegistry, watch: PrimaryWatch, *, waiting_max: int
+        self, others: AsgiApp, table: ProxyTable, primaries: PrimaryReads, watch: PrimaryWatch, *, waiting_max: int
     ) -> None:
         self._others = others
-        self._operations = operations
+        self._table = table
+        self._primaries = primaries
         self._watch = watch
         self._free_places = waiting_max
         self._turnstile = Turnstile(REQUEST_GAP_SECONDS)
@@ -85,15 +86,15 @@ class ProxyQuestions:
         status, body = 200, {"message": "success", "data": ""}
         headers: dict[str, str] = {}
         try:
-            self._operations.channel(channel)
+            self._primaries.channel(channel)
             await self._wait_for_turns(scope, 1 + len(servers) // _SERVERS_PER_TURN)
             if "known" not in query:
-                self._operations.proxies.note_check(address=client, channel=channel, server=path[1])
-                await self._operations.primaries.check(path[1], channel, is_routine=True)
+                self._table.note_check(address=client, channel=channel, server=path[1])
+                await self._primaries.check(path[1], channel, is_routine=True)
             elif _is_well_formed(servers, query):
                 name, nodes = query.get("name", ""), [each for each in query.get("nodes", "").split(",") if each]
                 known, follower = query["known"], read_follower(query)
-                self._operations.proxies.note(
+                self._table.note(
                     address=client,
                     name=name,
                     channel=channel,

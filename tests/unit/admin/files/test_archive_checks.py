@@ -3,6 +3,7 @@
 import pytest
 
 from kingbus.archive.node.checks import ArchiveVerifier
+from kingbus.archive.node.routes import ArchiveOperations
 from tests.support.admin.api_client import Browser
 from tests.support.admin.fakes import Pair
 from tests.support.archive.files import archived
@@ -29,7 +30,7 @@ async def test_archive_verify_reports_missing_and_damaged_files(pair: Pair) -> N
     await node.archive_all()
     del node.store.objects["files/binlog.000002"]
     browser = Browser(pair.n2)
-    pair.n2.operations.archive._checks = ArchiveVerifier(
+    pair.n2.subject(ArchiveOperations)._checks = ArchiveVerifier(
         archiver=node.archiver, runner=run_inline, refresh=node.archiver.reload_catalogue
     )
     found = await browser.data("POST", VERIFY)

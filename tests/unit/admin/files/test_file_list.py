@@ -4,6 +4,7 @@ import pytest
 
 from kingbus.admin.files import file_list
 from kingbus.admin.files.file_list import BinlogFileLister
+from kingbus.archive.node.routes import ArchivedFileLister
 from kingbus.base.pb.command_pb2 import Command, Purge
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.relay.state import packed_sets
@@ -101,7 +102,7 @@ async def test_cached_gtid_strings_are_evicted_when_their_archived_binlog_is_del
             made.append(self)
             return GtidSet()
 
-    archive, lists = FakeArchive(), BinlogFileLister()
+    archive, lists = FakeArchive(), ArchivedFileLister()
     held = [FakeArchivedFile(gtids_before=Counted())]
     for files in (held, held, [], held):
         monkeypatch.setattr(archive, "files", lambda files=files: files)

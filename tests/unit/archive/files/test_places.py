@@ -9,8 +9,8 @@ from uuid import UUID
 
 import pytest
 
-from kingbus.admin.files.file_list import describe_archived_file
 from kingbus.archive.files.verify import find_catalogue_faults, list_accepted_gaps
+from kingbus.archive.node.routes import describe_archived_file
 from kingbus.base.pb.command_pb2 import Command, SourceChoice, SourceConfig, SourceRange, SourceSkip
 from kingbus.mysql.binlog.event_types import EventType
 from kingbus.mysql.binlog.gtid import GtidSet

@@ -18,6 +18,7 @@ from kingbus.failover.node.events import (
 from kingbus.failover.node.guards import FormerSourceState
 from kingbus.failover.node.models import Rewound
 from kingbus.failover.node.promotion_evidence import ObservedPromotion
+from kingbus.failover.node.promotions import PromotionOperations
 from kingbus.relay.source.monitor.monitor import ReplicationConnectionState
 from kingbus.relay.state.instances import ROLE_FORMER_SOURCE, ROLE_REPLICA, DatabaseInstance
 from tests.support.admin.api_client import Browser
@@ -175,7 +176,7 @@ def test_journal_entry_for_a_rollback_lists_the_gtids_and_the_saved_binlog_copy(
 async def test_leader_records_the_reasons_and_timing_of_each_replica_promotion() -> None:
     """A guard's reasons may come first, and those for another candidate do not count."""
     pair = Pair()
-    browser, evidence = Browser(pair.n2), pair.n1.channel.source.promotions.evidence
+    browser, evidence = Browser(pair.n2), pair.n1.subject(PromotionOperations).evidence
     await Browser(pair.n1).data("PUT", "/binlog/syncer/start", CANDIDATES)
     receiver = pair.n1.receiver
     await receiver.records.store_source_choice(receiver.records.choice(pair.shared.state.source_config))

@@ -13,9 +13,12 @@ from kingbus.base.delay import own_delay
 from kingbus.base.net.connection_limits import ConnectionLimiter
 from kingbus.base.net.open_files import PortConnectionLimits
 from kingbus.base.pb.command_pb2 import Promotion
+from kingbus.failover.node.instances import DatabaseServerOperations
 from kingbus.failover.node.proxies.primary_watch import PrimaryWatch
 from kingbus.failover.node.proxies.questions import ProxyQuestions
+from kingbus.failover.node.proxies.table import ProxyTable
 from kingbus.failover.node.readiness import FIRST_REPORT_SECONDS_MAX
+from kingbus.failover.node.server_routes import ServerRoutes
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.errors import SourceUnreachableError
@@ -254,7 +257,7 @@ async def test_the_nodes_own_stall_is_not_held_against_the_source(pair, nursery,
 
 async def test_dead_instance_is_reported_until_it_returns_or_is_removed(pair, nursery, autojump_clock):
     browser, receiver = Browser(pair.n2), pair.n1.receiver
-    nursery.start_soon(pair.n1.channel.source.watch.run)
+    nursery.start_soon(pair.n1.subject(DatabaseServerOperations).watch.run)
     named, known = {"address": "db9:3306"}, receiver.info
     await browser.data("PUT", "/instances", named | {"identity": known.server_uuid})
 
@@ -297,7 +300,7 @@ async def test_dead_old_source_is_reported_down_after_failover_until_it_responds
     rows = await browser.data("GET", "/instances?compare=false")
     assert {each["address"]: each["verdict"] for each in rows}[FIRST] == "unreachable"
 
-    nursery.start_soon(pair.n1.channel.source.watch.run)
+    nursery.start_soon(pair.n1.subject(DatabaseServerOperations).watch.run)
     for _ in range(15):
         await trio.sleep(1)
         assert await down() == [action]
@@ -311,7 +314,7 @@ async def test_former_address_that_leads_to_the_source_is_not_offered_for_seedin
     await browser.data("PUT", FAILOVER, {"to": SECOND, "accept_loss": True})
     await browser.data("PUT", "/instances", {"address": FIRST, "identity": A})
     receiver.servers[FIRST] = lambda: replace(receiver.info, server_uuid=pair.shared.state.choice.server_uuid)
-    nursery.start_soon(pair.n1.channel.source.watch.run)
+    nursery.start_soon(pair.n1.subject(DatabaseServerOperations).watch.run)
     await trio.sleep(5)
     status = await browser.data("GET", "/binlog/syncer/status")
     steps = [each["step"] for each in status["problems"] if each["code"] == "instance-replaced"]
@@ -357,10 +360,10 @@ async def test_primary_health_check_needs_no_token_and_works_on_the_metrics_port
 
 
 async def test_more_waiting_proxies_than_the_port_holds_leave_room_for_checks(pair, nursery):
-    operations, limits = pair.n2.operations, PortConnectionLimits.from_open_files_limit(1024)
-    watch, others = PrimaryWatch(operations.primaries), create_metrics_app(None, Browser(pair.n2)._app)
+    primaries, limits = pair.n2.subject(ServerRoutes).primaries, PortConnectionLimits.from_open_files_limit(1024)
+    watch, others = PrimaryWatch(primaries), create_metrics_app(None, Browser(pair.n2)._app)
     nursery.start_soon(watch.run, trio.Event())
-    app = ProxyQuestions(others, operations, watch, waiting_max=limits.waiting_questions)
+    app = ProxyQuestions(others, ProxyTable(), primaries, watch, waiting_max=limits.waiting_questions)
     async with serving(ConnectionLimiter("metrics", limits.metrics), app) as address, AsyncExitStack() as stack:
         for _ in range(2 * limits.metrics.total):
             proxy = await stack.enter_async_context(await trio.open_tcp_stream(address.host, address.port))

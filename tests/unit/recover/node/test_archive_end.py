@@ -1,5 +1,6 @@
 """Every node tells up to when everything is archived as the leader knows it."""
 
+from kingbus.archive.node.routes import ArchiveOperations
 from kingbus.transport.errors import PeerUnreachableError
 from tests.support.admin.fakes import FakeArchive, Pair
 
@@ -11,13 +12,13 @@ async def test_follower_reports_the_latest_recoverable_time_and_gtids_from_the_l
     version.
     """
     pair = Pair()
-    assert await pair.n2.operations.archive.status() is None
+    assert await pair.n2.subject(ArchiveOperations).status() is None
     pair.n2.channel.archive = FakeArchive(until=1_700_000_000)
-    own = await pair.n2.operations.archive.status()
+    own = await pair.n2.subject(ArchiveOperations).status()
     assert own is not None
     assert (own.recoverable_until, own.recoverable_gtid_set) == ("2023-11-14T22:13:20Z", "")
     pair.n1.channel.archive = FakeArchive(until=1_700_000_040, gtids=GTIDS)
-    told = await pair.n2.operations.archive.status()
+    told = await pair.n2.subject(ArchiveOperations).status()
     assert told is not None
     assert (told.recoverable_until, told.recoverable_gtid_set) == ("2023-11-14T22:14:00Z", GTIDS)
     assert told.target == own.target
@@ -26,4 +27,4 @@ async def test_follower_reports_the_latest_recoverable_time_and_gtids_from_the_l
         raise PeerUnreachableError("n1 is away", was_sent=True)
 
     pair.transport.after = fail
-    assert await pair.n2.operations.archive.status() == own
+    assert await pair.n2.subject(ArchiveOperations).status() == own

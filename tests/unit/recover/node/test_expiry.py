@@ -12,7 +12,7 @@ from kingbus.recover.node.expiry import (
     RecoveryExpiryManager,
     compute_new_recovery_expiry,
 )
-from kingbus.recover.node.recoveries import UNUSED_RECOVERY_EXPIRY_SECONDS
+from kingbus.recover.node.recoveries import UNUSED_RECOVERY_EXPIRY_SECONDS, RecoveryOperations
 from kingbus.relay.log.log_end import BinlogStopPosition
 from kingbus.relay.replicas.connections import Connection, RunningDump
 from kingbus.relay.replicas.dump.request import STATE_ALL_SENT, STATE_SENDING, DumpProgress, DumpRequest
@@ -58,7 +58,7 @@ class Kept:
         self.keeper = RecoveryExpiryManager(
             node=member.node,  # type: ignore[arg-type]
             relays=member.node,  # type: ignore[arg-type]
-            operations=member.operations.recoveries,
+            operations=member.subject(RecoveryOperations),
             channels=lambda: {"": SimpleNamespace(server=server)},  # type: ignore[dict-item]
             proven_time=lambda: time.time() - self.unproven_seconds,
         )
@@ -124,7 +124,7 @@ async def test_a_recovery_does_not_expire_by_a_clock_that_is_ahead() -> None:
 async def test_renewing_the_lease_of_a_removed_recovery_does_not_recreate_it() -> None:
     """A member may not have applied yet that it is gone."""
     pair = Pair()
-    await pair.n2.operations.recoveries.set_recovery_expiry("r", NOW)
+    await pair.n2.subject(RecoveryOperations).set_recovery_expiry("r", NOW)
     assert pair.shared.state.users == {}
 
 
@@ -135,6 +135,6 @@ async def test_clients_of_a_removed_recovery_are_disconnected() -> None:
     connection = kept.connect(STATE_SENDING)
     await kept.keeper.step()
     assert not connection.scope.cancel_called
-    await pair.n2.operations.recoveries.remove("r")
+    await pair.n2.subject(RecoveryOperations).remove("r")
     await kept.keeper.step()
     assert connection.scope.cancel_called

@@ -18,11 +18,11 @@ class Node:
     def __init__(self):
         self.verdict = {"address": FIRST, "closed": ""}
         self.reads = 0
-        source = SimpleNamespace(promotions=SimpleNamespace(read_current_source_address=self._read_address))
-        channel = SimpleNamespace(relay=SimpleNamespace(state=RelayState()), source=source)
+        channel = SimpleNamespace(relay=SimpleNamespace(state=RelayState()))
         reads = PrimaryReads(
             channel=lambda _: channel,
             forward=self._forward,
+            read_as_leader=lambda _: self._read_address(),
             leader_id=lambda: 1,
             is_leading=lambda: True,
             changed=trio.Event,
