@@ -11,6 +11,7 @@ import trio
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, SourceRefusedError
 from kingbus.admin.api.member_requests import Forward
+from kingbus.admin.api.packed_gtids import parse_compressed_gtid_text
 from kingbus.admin.channels import filtered_replicas, models
 from kingbus.admin.channels.ahead_readers import AheadReaderOperations
 from kingbus.admin.channels.command_reports import CommandReports
@@ -51,7 +52,6 @@ from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.mysql.servers.semi_sync import ENABLE_RELAY_ACKS_COMMAND
 from kingbus.mysql.servers.server_info import AUTO_MODE, FILE_POSITION_MODE, GTID_MODE
-from kingbus.recover.plan.left_out import parse_compressed_gtid_text
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.replicas.dump.closed_files import NewestSourceFile

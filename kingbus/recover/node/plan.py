@@ -12,6 +12,7 @@ from typing import Annotated, Final, Self
 from pydantic import Field, StrictBool, model_validator
 
 from kingbus.admin.api.errors import BadRequestError
+from kingbus.admin.api.packed_gtids import parse_compressed_gtid_text
 from kingbus.admin.api.schema import GTID_SET_CHARACTERS_MAX, Data, OfChannel, Tables, time_text
 from kingbus.admin.channels.channel import Channel
 from kingbus.archive.node.routes import get_archiver
@@ -36,7 +37,6 @@ from kingbus.recover.plan.left_out import (
     decode_gtids_from_request,
     has_too_many_gtids_to_list,
     named,
-    parse_compressed_gtid_text,
     split_into_single_gtids_if_few,
 )
 from kingbus.recover.plan.plan_start import gtids_before_position

@@ -15,6 +15,7 @@ from itertools import islice
 from typing import Final, cast
 
 from kingbus.admin.api.client import AdminClient
+from kingbus.admin.api.packed_gtids import compress_gtid_text
 from kingbus.archive.backup_contents import BackupContents
 from kingbus.base.api_types import BeginRecovery, OnlyData, PlanRecovery, RecoveryPlanData
 from kingbus.base.inputs.addresses import Address
@@ -25,7 +26,7 @@ from kingbus.mysql.binlog.mariadb_gtid import MARIADB, MYSQL
 from kingbus.mysql.servers.dialect import quoted
 from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.recover.mistakes.history import StoredBinlogApiClient
-from kingbus.recover.plan.left_out import compress_gtid_text, encode_gtids_for_request, split_into_single_gtids_if_few
+from kingbus.recover.plan.left_out import encode_gtids_for_request, split_into_single_gtids_if_few
 from kingbus.recover.plan.left_out import named as names_of
 from kingbus.recover.plan.roll_forward import find_missing_gtids, parse_single_gtid
 from kingbus.recover.run import checks, selection

@@ -10,6 +10,7 @@ from typing import Final
 
 from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.admin.api.listener_tls import is_tls_offered
+from kingbus.admin.api.packed_gtids import compress_gtid_text
 from kingbus.base.api_types import BeginRecovery, LeftOut, RecoveryPlanData
 from kingbus.base.backoff import ExponentialBackoff
 from kingbus.base.inputs.addresses import Address
@@ -20,7 +21,6 @@ from kingbus.mysql.servers.errors import ServerConnectionLostError
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.recover.plan.left_out import (
-    compress_gtid_text,
     decode_gtids_from_request,
     encode_gtids_for_request,
     has_too_many_gtids_to_list,
