@@ -13,7 +13,7 @@ from kingbus.base.problems import get_problem_kind
 from kingbus.mysql.servers.errors import SourceRefusedError
 from kingbus.relay.replicas.dump.closed_files import NewestSourceFile, SourceFile
 from kingbus.relay.source.choice.dumps import has_begun_binlog_file
-from kingbus.relay.source.choice.inquiry import SourceLoginParameters
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.state.relay_state import RelayState
 from kingbus.relay.state.rising_names import get_next_file_name

@@ -33,7 +33,8 @@ from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.codes import SourceDecisionCode
 from kingbus.relay.source.choice.decision import SourceDecision
 from kingbus.relay.source.choice.inputs import SourceDecisionContext
-from kingbus.relay.source.choice.inquiry import ServerExamination, SourceLoginParameters
+from kingbus.relay.source.choice.inquiry import ServerExamination
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.choice.place.finder import find_last_unread_change
 from kingbus.relay.source.choice.place.verdict import Outcome, PlaceRequest, PlaceVerdict
 from kingbus.relay.source.choice.records import ConcurrentSourceChoiceUpdateError, derive_source_choice

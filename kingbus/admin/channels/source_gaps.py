@@ -34,7 +34,8 @@ from kingbus.relay.source.choice.history import (
     only_lacks_other_servers_writes,
 )
 from kingbus.relay.source.choice.inputs import SourceDecisionContext
-from kingbus.relay.source.choice.inquiry import ServerExamination, SourceLoginParameters
+from kingbus.relay.source.choice.inquiry import ServerExamination
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.choice.proof import fingerprint_lost_transactions
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.state.choice import (

@@ -50,7 +50,8 @@ from kingbus.relay.source.choice.differences import find_possibly_errant_gtids
 from kingbus.relay.source.choice.flavors import create_server_gtid_comparer
 from kingbus.relay.source.choice.handover import HandedComparison
 from kingbus.relay.source.choice.inputs import OldSourceReport, RelaySourceState, SourceDecisionContext
-from kingbus.relay.source.choice.inquiry import ServerExamination, SourceLoginParameters
+from kingbus.relay.source.choice.inquiry import ServerExamination
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.source.choice.records import ConcurrentSourceChoiceUpdateError, derive_source_choice
 from kingbus.relay.source.choice.rules.case import CandidateSourceServer

@@ -37,7 +37,7 @@ from kingbus.mysql.servers.wire.commands import build_dump_from_file_start
 from kingbus.relay.log.served_batch import DecodedEventBatch, extract_event_bytes
 from kingbus.relay.retention.gate import PAUSE_SECONDS_MAX
 from kingbus.relay.source.choice.dumps import build_resume_point
-from kingbus.relay.source.choice.inquiry import SourceLoginParameters, generate_temporary_server_id
+from kingbus.relay.source.choice.logins import SourceLoginParameters, generate_temporary_server_id
 from kingbus.transport.transport import Transport
 
 OWED_FILES_RPC_METHOD: Final = "archive-owed"

@@ -368,7 +368,7 @@ async def _run_source_checks(
     from kingbus.mysql.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
     from kingbus.mysql.servers.errors import SourceRefusedError
     from kingbus.relay.source.advice import SettingCheckResult, check_hourly_limits, check_source_settings
-    from kingbus.relay.source.choice.inquiry import generate_temporary_server_id
+    from kingbus.relay.source.choice.logins import generate_temporary_server_id
 
     info = await connection.ask(replica_uuid=str(uuid4()), heartbeat_seconds=SOURCE_HEARTBEAT_PERIOD_SECONDS)
     clock = time.time()

@@ -11,7 +11,8 @@ import trio
 
 from kingbus.base.errors import KingbusError
 from kingbus.relay.source.choice.bookmarks import BinlogPlace
-from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParameters
+from kingbus.relay.source.choice.inquiry import SourceExaminer
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 
 STEP_BYTES: Final = 4 << 20
 QUERY_SECONDS_MAX: Final = 5.0

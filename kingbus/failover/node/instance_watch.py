@@ -51,8 +51,9 @@ from kingbus.relay.source.choice.candidates import CANDIDATE_QUERY_SECONDS_MAX, 
 from kingbus.relay.source.choice.codes import SourceDecisionCode
 from kingbus.relay.source.choice.differences import find_missing_gtids
 from kingbus.relay.source.choice.inputs import SourceDecisionContext
-from kingbus.relay.source.choice.inquiry import RelayIdentityProvider, SourceLoginParameters
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.choice.ranking import PromotionAssessment
+from kingbus.relay.source.host import RelayIdentityProvider
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.state.guard_failures import Task, drop_failures, find_failure, record_failure
 from kingbus.relay.state.hosting import judge_source_hosting

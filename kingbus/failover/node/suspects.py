@@ -31,7 +31,7 @@ from kingbus.mysql.servers.sighting import add_crash_evidence_from_binlogs, read
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.history import DivergenceKind, get_divergence_kind
-from kingbus.relay.source.choice.inquiry import SourceLoginParameters
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.state import suspects
 from kingbus.relay.state.ahead_readers import find_ahead_reader, is_still_ahead

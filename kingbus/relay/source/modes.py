@@ -46,7 +46,8 @@ from kingbus.mysql.servers.server_info import (
 from kingbus.mysql.servers.wire.driver import DriverConnection
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.log.proposals import propose_and_wait_until_applied
-from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParameters
+from kingbus.relay.source.choice.inquiry import SourceExaminer
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.session_plan import describe_invalid_start, keep_mode_of_log
 from kingbus.relay.state.choice import select_gtids_written_by
 from kingbus.relay.state.contents import copy_protobuf_message
@@ -69,21 +70,18 @@ _IDLE_BATCHES_MAX: Final = 20_000
 class FirstModeChooser:
     """Settles the mode of one channel. `lock` is held by whoever changes the source's settings."""
 
-    node: RaftDriver
-    relay: ChannelBinlogReader
     inquiry: SourceExaminer
-    reserve: Callable[[], int]
     lock: trio.Lock
 
     async def store_choice(self, config: SourceConfig, info: SourceInfo) -> None:
         """Store `config` with the mode and the start for this server, unless somebody has changed it meanwhile."""
-        chosen, why = keep_mode_of_log(self.relay.state, config), "The relay has files already."
+        chosen, why = keep_mode_of_log(self.inquiry.relay.state, config), "The relay has files already."
         if chosen.mode == AUTO_MODE:
             chosen, why = await self._choose(config, info)
         async with self.lock:
-            if self.relay.state.source_config == config:
+            if self.inquiry.relay.state.source_config == config:
                 _log.info("mode chosen", mode=chosen.mode, start_from=chosen.start_from[:500], reason=why)
-                await propose_and_wait_until_applied(self.node, Command(source_config=chosen))
+                await propose_and_wait_until_applied(self.inquiry.host.node, Command(source_config=chosen))
 
     async def _choose(self, config: SourceConfig, info: SourceInfo) -> tuple[SourceConfig, str]:
         chosen = copy_protobuf_message(config)
@@ -97,7 +95,7 @@ class FirstModeChooser:
         if chosen.start_from:
             return chosen, "The start is configured."
         server = _RelayLogin(self.inquiry, SourceLoginParameters(config=config, address=info.address))
-        find = partial(_find_start, server, info, self.reserve(), by_gtid=chosen.mode == GTID_MODE)
+        find = partial(_find_start, server, info, self.inquiry.host.reserve(), by_gtid=chosen.mode == GTID_MODE)
         chosen.start_from, why = await trio.to_thread.run_sync(find, abandon_on_cancel=True)
         return chosen, why
 

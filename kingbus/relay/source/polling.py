@@ -14,8 +14,8 @@ Nothing is stored while some node runs a kingbus version without these records.
 """
 
 import math
-from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 import trio
@@ -24,7 +24,6 @@ from kingbus.base import log
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import Command, SourceChoice, SourceConfig
 from kingbus.base.pb.command_pb2 import SourceSettings as SettingsCommand
-from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.connection import SourceConnection
 from kingbus.mysql.servers.errors import SourceUnreachableError
@@ -43,24 +42,23 @@ from kingbus.mysql.servers.server_info import (
     SourceSettings,
     get_stored_filters,
 )
-from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.log.proposals import propose_and_wait_until_applied
-from kingbus.relay.retention.gate import ReceiverGate
 from kingbus.relay.source.choice.flavors import create_server_gtid_comparer
 from kingbus.relay.source.choice.flavors.mariadb import include_unlogged_applied_gtids
-from kingbus.relay.source.choice.inquiry import SourceExaminer
 from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.monitor import safety
-from kingbus.relay.source.monitor.address import ServerAddressPollState, needs_close_polls
+from kingbus.relay.source.monitor.address import needs_close_polls
 from kingbus.relay.source.monitor.commits import are_commits_stuck_on_semi_sync
 from kingbus.relay.source.monitor.group_role import SwitchGroupMemberError, build_group_role_variable
 from kingbus.relay.source.monitor.retention import WatchedFile, choose_watched_file, get_measure_of
-from kingbus.relay.source.monitor.safety import FailoverCommitSafety
+from kingbus.relay.source.monitor.safety import FailoverCommitSafety, should_keep_semi_sync_settings
+from kingbus.relay.source.session_state import SessionState
 from kingbus.relay.source.status import (
     ReplicationSessionSnapshot,
     assess_semi_sync_guarantee,
     compute_relay_lag_seconds,
 )
+from kingbus.relay.state.choice import copy_with_next_revision
 from kingbus.relay.state.gaps import has_older_transactions
 from kingbus.relay.state.instances import record_source_writable
 from kingbus.relay.state.source_variables import inherit_secure_transport, settings_for_next_connection
@@ -114,38 +112,25 @@ class SourceSettingsWatcher:
 
     def __init__(
         self,
-        connect: Callable[[], Awaitable[SourceConnection]],
-        *,
-        monitor: ServerAddressPollState,
-        inquiry: SourceExaminer,
-        node: RaftDriver,
-        relay: ChannelBinlogReader,
-        session: int,
+        current: SessionState,
+        config: SourceConfig,
         info: SourceInfo,
-        changed: Callable[[SourceSettings], None],
-        pulsed: Callable[[SourcePollResult], Awaitable[None]],
-        asked: Callable[[], int],
-        follow: Callable[[ReplicationGroup | None], Awaitable[None]],
-        identity: tuple[int, str],
+        *,
+        session: int,
         registered: tuple[str, int] | None,
-        reported: Callable[[], tuple[str, int]],
-        gate: ReceiverGate,
     ) -> None:
         """Prepare the polling of the source during one replication session.
 
-        `monitor` decides when to call `connect`, and stores the polls. `info` describes the source at the start of the
-        session. `changed` is called with each reading of the source's settings, `pulsed` with each semi-sync poll, and
-        `follow` with the source's replication group. `asked` returns how many semi-sync acknowledgements the source has
-        requested. `identity` is the relay's server id and UUID. `registered` is the host and port that the relay sent
-        in COM_REGISTER_SLAVE, and `reported` returns the host and port that it should send now. `gate` is told when the
-        source has answered.
+        `current` gets each reading of the source's settings, and each poll. `info` describes the source at the start of
+        the session. `registered` is the host and port that the relay sent in COM_REGISTER_SLAVE.
         """
-        self._connect = connect
-        self._monitor = monitor
-        self._inquiry = inquiry
-        self._budget = inquiry.budget_at(info.address)
-        self._node = node
-        self._relay = relay
+        assert current.server is not None
+        self._current, self._monitor, self._inquiry = current, current.server, current.inquiry
+        self._host, self._records = current.inquiry.host, current.inquiry.records
+        self._relay = relay = self._host.relay
+        self._budget = self._inquiry.budget_at(info.address)
+        self._safety = CommitSafetyRecorder(self._records, config, is_on=info.semi_sync)
+        self._config = config
         self._session = session
         self._info = info
         self._had = relay.state.executed.subtract(relay.state.accepted_lost_gtids)
@@ -154,12 +139,6 @@ class SourceSettingsWatcher:
         `_had` holds the corresponding GTID set.
         """
         self._checks_at = 0.0
-        self._changed = changed
-        self._pulsed = pulsed
-        self._asked = asked
-        self._follow = follow
-        self._identity = identity
-        self._reported = reported
         self._registered = registered
         """The host and port that the relay last sent to the source in COM_REGISTER_SLAVE, or None if that registration
         is gone.
@@ -169,7 +148,6 @@ class SourceSettingsWatcher:
         The source drops that registration when the polling connection closes.
         """
         self._file = 0
-        self._gate = gate
         self._polled_end = (0, 0)
         """Where the relay's log ended at the last poll."""
         self._limits_read_at = -math.inf if self._is_semi_sync_configured() else trio.current_time()
@@ -196,7 +174,8 @@ class SourceSettingsWatcher:
         await trio.sleep(min(POLL_SECONDS, ASK_SECONDS))
         while True:
             await self._wait_for_turn(logs_in=True)
-            connection = await self._monitor.connect_with_retries(self._connect, retry_seconds=ASK_SECONDS)
+            connect = partial(self._current.open_polling_connection, self._config, self._info)
+            connection = await self._monitor.connect_with_retries(connect, retry_seconds=ASK_SECONDS)
             try:
                 await self._poll_settings_forever(connection)
             except (
@@ -208,7 +187,7 @@ class SourceSettingsWatcher:
                 raise
             except KingbusError as error:
                 _log.info("querying the source's settings again", reason=str(error))
-                self._gate.note_missed_poll()
+                self._host.gate.note_missed_poll()
             finally:
                 connection.close()
             self._monitor.record_semi_sync_poll(None)
@@ -234,8 +213,8 @@ class SourceSettingsWatcher:
             self._polled_end, self._monitor.is_polled_lightly = self._relay.state.visible.place, is_light
             self._monitor.record_semi_sync_poll(poll)
             await self._check_reserved_login_privilege(connection)
-            await self._pulsed(poll)
-            self._gate.note_poll()
+            await self._process_semi_sync_poll(poll)
+            self._host.gate.note_poll()
             await self._read_hourly_limits(connection)
             await self._read_binlog_filters(connection)
             is_installed = poll.semi_sync is not None and not self._info.has_semi_sync
@@ -243,6 +222,42 @@ class SourceSettingsWatcher:
                 raise SemiSyncPluginAddedError(f"{self._info.address} has semi-sync now")
             if is_last or self._is_news():
                 return
+
+    async def _process_semi_sync_poll(self, poll: SourcePollResult) -> None:
+        """Process one poll of the source's semi-sync state: count the commits made without an acknowledgement, and
+        record in the Raft log whether a failover could lose commits.
+        """
+        current, config = self._current, self._config
+        current.first_poll = None
+        if poll.semi_sync is not None:
+            current.record_semi_sync_state(is_on=poll.semi_sync.is_enabled)
+            current.hangs.record(current.address, poll.semi_sync)
+            if config.semi_sync and not poll.read_only:
+                counter, now = poll.semi_sync.unacknowledged, trio.current_time()
+                if lapse := current.lapses.record_counter_reading(
+                    current.address, self._info.server_uuid, counter, now
+                ):
+                    _log.warning(str(lapse), **current.named)
+            choice = self._records.choice(config)
+            is_kept = should_keep_semi_sync_settings(
+                choice, is_read_only=poll.read_only, is_enabled=poll.semi_sync.is_enabled
+            )
+            if not is_kept and dict(choice.semi_sync) != poll.semi_sync.settings:
+                choice = copy_with_next_revision(choice)
+                choice.ClearField("semi_sync")
+                choice.semi_sync.update(poll.semi_sync.settings)
+                await self._records.store_source_choice(choice)
+        await self._safety.record_latest_poll(current.get_session_snapshot(), self._host.clock())
+
+    async def _switch_group_member_if_needed(self, group: ReplicationGroup | None) -> None:
+        """If the source lacks the wanted role in its replication group (primary or secondary), raise
+        SwitchGroupMemberError to switch to a member that has the role. Log a warning if no such member is usable.
+        """
+        current = self._current
+        before = current.following.problem
+        await current.following.switch_member_if_role_differs(self._config, group)
+        if current.following.problem and not before:
+            _log.warning(current.following.problem, source=current.address, **current.named)
 
     async def _pause(self, poll: SourcePollResult, due_at: float) -> float:
         """Wait until the next poll. Return when the settings are due, which is now if there is news."""
@@ -256,12 +271,12 @@ class SourceSettingsWatcher:
                 return trio.current_time()
 
     def _is_news(self) -> bool:
-        return self._reported() != self._registered or self._has_source_rotated_binlog()
+        return self._host.identity.reported(self._info.address) != self._registered or self._has_source_rotated_binlog()
 
     def _may_poll_lightly(self) -> bool:
         """Return whether nothing depends on the next second's poll, and nothing hints that commits wait."""
         polls = self._monitor.polls
-        if needs_close_polls(self._relay.state) or self._gate.waits_for or self._gate.is_purge_postponed:
+        if needs_close_polls(self._relay.state) or self._host.gate.waits_for or self._host.gate.is_purge_postponed:
             return False
         has_semi_sync = bool(polls and polls[-1].semi_sync and polls[-1].semi_sync.is_enabled)
         may_hang = self._monitor.is_disk_awaited and self._polled_end == self._relay.state.visible.place
@@ -328,11 +343,13 @@ class SourceSettingsWatcher:
         """If semi-sync was not in effect at the last poll, wait until the source requests an acknowledgement, so that
         the caller can poll again at once. In all other cases wait until cancelled.
         """
-        semi_sync, asked = poll.semi_sync, self._asked()
-        if semi_sync is None or semi_sync.makes_commits_wait_for_ack or not self._is_semi_sync_configured():
+        semi_sync, sender = poll.semi_sync, self._current.acknowledger
+        if sender and semi_sync and not semi_sync.makes_commits_wait_for_ack and self._is_semi_sync_configured():
+            asked = sender.ack_request_count
+            while sender.ack_request_count == asked:  # noqa: ASYNC110 - an event would cost on each commit
+                await trio.sleep(ACK_REQUEST_POLL_SECONDS)
+        else:
             await trio.sleep_forever()
-        while self._asked() == asked:  # noqa: ASYNC110 - an event would cost on each commit
-            await trio.sleep(ACK_REQUEST_POLL_SECONDS)
 
     def _is_semi_sync_configured(self) -> bool:
         config = self._relay.state.source_config
@@ -353,7 +370,7 @@ class SourceSettingsWatcher:
             await self._wait_for_turn(logs_in=False)
             await self._register_replica_address(connection)
             settings = await connection.settings()
-            self._changed(settings)
+            self._current.record_source_settings(settings)
             self._check_still_in_group(settings.group)
             purged = await self._check_binlog_not_reset(connection)
             if purged is not None:
@@ -361,7 +378,7 @@ class SourceSettingsWatcher:
             await self._measure_retention(connection, settings, purged)
             variables = {**self._filters, **settings.variables}
             await self._propose_settings_if_changed(replace(settings, variables=variables))
-            await self._follow(settings.group)
+            await self._switch_group_member_if_needed(settings.group)
 
     async def _register_replica_address(self, connection: SourceConnection) -> None:
         """Send COM_REGISTER_SLAVE again if the address at which the relay serves replicas has changed, so that topology
@@ -369,10 +386,10 @@ class SourceSettingsWatcher:
 
         MySQL replaces the row for the server id, whereas MariaDB shows one row per connection.
         """
-        now = self._reported()
+        now = self._host.identity.reported(self._info.address)
         if now == self._registered:
             return
-        server_id, server_uuid = self._identity
+        server_id, server_uuid = self._current.identity_at_source(self._config)
         await connection.introduce(replica_uuid=server_uuid)
         await connection.register(server_id=server_id, host=now[0], port=now[1])
         self._registered, self._tells = now, True
@@ -444,7 +461,7 @@ class SourceSettingsWatcher:
                 gtid_mode=settings.gtid_mode,
             )
         )
-        await propose_and_wait_until_applied(self._node, command)
+        await propose_and_wait_until_applied(self._host.node, command)
         _log.info("the source's settings changed", gtid_mode=settings.gtid_mode)
 
 
@@ -455,30 +472,20 @@ class CommitSafetyRecorder:
     `is_on` says whether the source had semi-sync enabled when the session began.
     """
 
-    def __init__(
-        self,
-        records: SourceChoiceStore,
-        config: SourceConfig,
-        *,
-        facts: Callable[[], ReplicationSessionSnapshot],
-        clock: Callable[[], float],
-        is_on: bool,
-    ) -> None:
+    def __init__(self, records: SourceChoiceStore, config: SourceConfig, *, is_on: bool) -> None:
         self._records = records
         self._config = config
-        self._facts = facts
-        self._clock = clock
         self._holds_since = trio.current_time() if is_on else None
         self._incident = ""
         """The position of the last binlog INCIDENT event that this object wrote to the Raft log.
         Remembering it avoids writing the incident again after an operator has cleared it.
         """
 
-    async def record_latest_poll(self) -> None:
+    async def record_latest_poll(self, session: ReplicationSessionSnapshot, clock: float) -> None:
         """After a poll of the source, update the Raft log's record of whether confirmed commits are safe and of the
         last INCIDENT event. Raises the same errors as `SourceChoiceStore.store_source_choice`.
         """
-        session, polled_at = self._facts(), trio.current_time()
+        polled_at, lag = trio.current_time(), compute_relay_lag_seconds(session, clock)
         if session.dump_progress is None or not self._records.is_source_chosen:
             return
         incident = session.dump_progress.incident
@@ -488,22 +495,19 @@ class CommitSafetyRecorder:
                 choice.incident = incident
             if choice.address == session.address and not session.read_only:
                 record_source_writable(choice)
-                _set_commit_safety(
-                    choice, self._assess_commit_safety(FailoverCommitSafety.from_source_choice(choice), session)
-                )
+                before = FailoverCommitSafety.from_source_choice(choice)
+                _set_commit_safety(choice, self._assess_commit_safety(before, session, lag))
 
         await self._records.update_source_choice(change)
         self._incident = incident
-        if not session.read_only and self._assess_commit_safety(FailoverCommitSafety(), session).is_safe:
+        if not session.read_only and self._assess_commit_safety(FailoverCommitSafety(), session, lag).is_safe:
             self._records.found_safe_at = polled_at
 
     def _assess_commit_safety(
-        self, before: FailoverCommitSafety, session: ReplicationSessionSnapshot
+        self, before: FailoverCommitSafety, session: ReplicationSessionSnapshot, lag: int | None
     ) -> FailoverCommitSafety:
         if not self._config.semi_sync:
-            return safety.assess_async_commit_safety(
-                before, seconds_behind=compute_relay_lag_seconds(session, self._clock())
-            )
+            return safety.assess_async_commit_safety(before, seconds_behind=lag)
         holds, broken = assess_semi_sync_guarantee(session)
         now = trio.current_time()
         if broken is not None:

@@ -27,10 +27,8 @@ space. Then the status is `error`, with a check every second. A pause for a read
 
 import contextlib
 import math
-import time
-from collections.abc import Awaitable, Callable, Collection, Iterator
-from dataclasses import dataclass, field, replace
-from random import Random
+from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 import trio
@@ -41,42 +39,30 @@ from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import SourceConfig
 from kingbus.base.problems import DISK_RESERVE_FULL_TEXT, Problem, ProblemCode, get_problem_kind
-from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.base.tasks import BroadcastNotification, next_aligned_wakeup_time, race
 from kingbus.base.texts import add_channel_option_to_commands
-from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.errors import DuplicateReplicaIdError, SourceStreamError, UpstreamGapError
-from kingbus.mysql.binlog.ingest import EVENT_BATCH_TARGET_BYTES
-from kingbus.mysql.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS, SourceConnection
+from kingbus.mysql.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
 from kingbus.mysql.servers.errors import ReplicationImpossibleError, SourceRefusedError, SourceUnreachableError
 from kingbus.mysql.servers.server_info import SourceInfo
-from kingbus.relay.log.channel_log import ChannelBinlogReader
-from kingbus.relay.retention.gate import ReceiverGate
 from kingbus.relay.source.choice.candidates import SourceCandidateChecker
 from kingbus.relay.source.choice.codes import SourceDecisionCode
 from kingbus.relay.source.choice.history import SourceHistoryDivergedError, divergence_to_problem
-from kingbus.relay.source.choice.inquiry import (
-    RelayIdentityProvider,
-    ServerExamination,
-    SourceConnector,
-    SourceExaminer,
-    SourceLoginParameters,
-)
-from kingbus.relay.source.choice.records import SourceChoiceStore
+from kingbus.relay.source.choice.inquiry import ServerExamination, SourceExaminer
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.damage import SourceDamagedError
 from kingbus.relay.source.disk.watch import SourceDiskWatch
+from kingbus.relay.source.host import (
+    ReceiverHost,
+)
 from kingbus.relay.source.modes import FirstModeChooser
 from kingbus.relay.source.monitor.address import needs_close_polls
 from kingbus.relay.source.monitor.commits import AsyncCommitTracker
 from kingbus.relay.source.monitor.group_role import SwitchGroupMemberError
-from kingbus.relay.source.monitor.monitor import (
-    PollIntervals,
-    ReplicationConnectionState,
-    SourceMonitor,
-    build_divergence_problem,
-)
+from kingbus.relay.source.monitor.monitor import ReplicationConnectionState, SourceMonitor, build_divergence_problem
 from kingbus.relay.source.monitor.retention import find_short_retention_problem
 from kingbus.relay.source.polling import SemiSyncPluginAddedError, record_commit_loss_risk_after_error
+from kingbus.relay.source.session_state import SessionState
 from kingbus.relay.source.sessions import DumpRetryPlan, ReplicationSessionRunner, ServerNotUsableError
 from kingbus.relay.source.spare import PING_TIMEOUT_SECONDS, SpareSourceConnectionPool, yield_to_promotion
 from kingbus.relay.source.start_check import StartCheck
@@ -90,7 +76,6 @@ from kingbus.relay.source.status import (
     seconds_behind,
 )
 from kingbus.relay.source.stream.pump import ReservedDiskSpaceFullError
-from kingbus.relay.state.command import COMMAND_FORMAT_VERSION_MAX
 from kingbus.relay.state.hosting import judge_source_hosting
 
 _log = log.get_logger("receiver")
@@ -102,130 +87,38 @@ _MAY_CATCH_UP_CODES: Final = frozenset(
 )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ReceiverTimings:
-    """The retry delays and time limits, in seconds, for replication from the source. Tests set shorter values."""
-
-    retry_delay_min_seconds: float = 1.0
-    retry_delay_max_seconds: float = 10.0
-    error_retry_delay_seconds: float = 30.0
-    fatal_retry_delay_max_seconds: float = 600.0
-    disk_full_retry_seconds: float = 1.0
-    disk_full_wait_seconds: float = 5.0
-    """How long replication waits for free space while the relay's disk quota (`reserve-data-size`) is full, before it
-    disconnects with an error.
-    """
-    stable_session_seconds: float = 10.0
-    """If a replication session has lasted this many seconds, the delay before reconnecting returns to its minimum. A
-    session that stored any binlog events also resets the delay.
-    """
-    source_silence_seconds: float = 3.0
-    """The time without an answer to the login, or without a heartbeat, after which the source is reported as not
-    responding.
-    """
-    poll_intervals: PollIntervals = field(default_factory=PollIntervals)
-
-
 class BinlogReceiver:
     """Replicates one channel's binary log from the source into the Raft log while this node is the leader, like MySQL's
     replication I/O thread. Start `run` as a background task; it ends only when cancelled.
     """
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        relay: ChannelBinlogReader,
-        identity: RelayIdentityProvider,
-        secret: Callable[[], ClusterKeyring | None],
-        is_full: Callable[[], bool] = lambda: False,
-        reserve: Callable[[], int] = lambda: 0,
-        gate: ReceiverGate | None = None,
-        changed: Callable[[], trio.Event] = trio.Event,
-        attached: Callable[[], Collection[str]] = tuple,
-        attached_now: Callable[[], Awaitable[Collection[str]]] | None = None,
-        lowest_version: Callable[[], int] = lambda: COMMAND_FORMAT_VERSION_MAX,
-        random: Random,
-        clock: Callable[[], float] = time.time,
-        timings: ReceiverTimings = ReceiverTimings(),
-        connect: SourceConnector = SourceConnection.open,
-        batch_interval: float = 0.0,
-        batch_bytes: int = EVENT_BATCH_TARGET_BYTES,
-        channel_name: str = "",
-    ) -> None:
-        """Create the task that replicates one channel's binary log from the source, with its helper objects.
-
-        `secret` returns the cluster key, which decrypts the source's password, once this node has it. `is_full` returns
-        whether the reserved disk space (`reserve-data-size`) is full. `changed` returns an event that is set when the
-        configuration or the leader changes; without it, changes are noticed within half a second. `attached` returns
-        the cached UUIDs of the cluster's replicas, and `attached_now` asks all nodes for them. `lowest_version` returns
-        the newest Raft log entry version that all nodes understand. `clock` is the wall clock, and `connect` opens a
-        connection to a source. `batch_bytes` is the approximate size of one Raft entry of binlog events under load.
-        `channel_name` is only for display. `gate` holds the receiver back for readers of the log. `reserve` returns the
-        smallest reserve of the members.
-        """
+    def __init__(self, host: ReceiverHost) -> None:
         self.settings_lock = trio.Lock()
         """Held by whoever changes the source's settings."""
-        self._node = node
-        self._relay = relay
-        self.records = SourceChoiceStore(node=node, relay=relay, lowest_version=lowest_version)
-        self.inquiry = SourceExaminer(
-            relay=relay,
-            records=self.records,
-            identity=identity,
-            secret=secret,
-            attached=attached,
-            attached_now=attached_now,
-            connect=connect,
-        )
-        self._metrics = metrics.ReceiverMetrics(channel_name)
-        self.spare = SpareSourceConnectionPool(
-            relay=relay, records=self.records, inquiry=self.inquiry, counts=self._metrics
-        )
-        self.candidates = SourceCandidateChecker(relay=relay, inquiry=self.inquiry, records=self.records)
-        self.start_check = StartCheck(inquiry=self.inquiry, records=self.records)
+        self._host, self._relay, self._timings = host, host.relay, host.timings
+        self._named = {"channel": host.channel_name} if host.channel_name else {}
+        self._metrics = metrics.ReceiverMetrics(host.channel_name)
+        self.inquiry = inquiry = SourceExaminer(host)
+        self.records = inquiry.records
+        self.spare = SpareSourceConnectionPool(inquiry, self._metrics)
+        self.candidates = SourceCandidateChecker(relay=host.relay, inquiry=inquiry, records=self.records)
+        self.start_check = StartCheck(inquiry)
         self._monitor = SourceMonitor(
-            relay=relay,
-            inquiry=self.inquiry,
-            records=self.records,
+            inquiry=inquiry,
             link=self.get_session_state,
-            is_full=is_full,
             changed=lambda: self._pulling.cancel(),  # noqa: PLW0108 - the scope is replaced
-            pace=timings.poll_intervals,
         )
-        self._disk = SourceDiskWatch(
-            relay=relay, records=self.records, inquiry=self.inquiry, monitor=self._monitor, link=self.get_session_state
-        )
-        self._is_full = is_full
-        self._gate = gate or ReceiverGate()
-        self._changed = changed
-        self._random = random
-        self._clock = clock
-        self._timings = timings
-        self._channel_name = channel_name
-        self._named = {"channel": channel_name} if channel_name else {}
+        self._disk = SourceDiskWatch(self._monitor)
+        self._current = SessionState(inquiry=inquiry, named=self._named)
         self._sessions = ReplicationSessionRunner(
-            node=node,
-            relay=relay,
-            identity=identity,
-            inquiry=self.inquiry,
-            records=self.records,
+            current=self._current,
             monitor=self._monitor,
             spare=self.spare,
-            first_mode=FirstModeChooser(
-                node=node, relay=relay, inquiry=self.inquiry, reserve=reserve, lock=self.settings_lock
-            ),
-            gate=self._gate,
-            is_full=is_full,
+            first_mode=FirstModeChooser(inquiry=inquiry, lock=self.settings_lock),
             going_on=self._mark_replication_running,
-            clock=clock,
-            full_wait_seconds=timings.disk_full_wait_seconds,
-            batch_bytes=batch_bytes,
-            batch_interval=batch_interval,
             counts=self._metrics,
-            named=self._named,
         )
-        self._gate.facts = self._sessions.pull_facts
+        host.gate.facts = self._current.pull_facts
         self._outcome = ReplicationAttemptResult()
         self._failures = 0
         """The number of consecutive connection attempts that did not lead to a replication session."""
@@ -253,12 +146,12 @@ class BinlogReceiver:
         Raft leader.
         """
         config = self._relay.state.source_config
-        session = self._sessions.get_session_snapshot()
-        slowed = (*self._gate.problems(self._sessions.address), *self._iter_limit_problems(session))
+        session = self._current.get_session_snapshot()
+        slowed = (*self._host.gate.problems(self._current.address), *self._iter_limit_problems(session))
         around = ReceiverStatusInputs(
-            now=self._clock(),
+            now=self._host.clock(),
             source_silence_seconds_max=self._timings.source_silence_seconds,
-            channel=self._channel_name,
+            channel=self._host.channel_name,
             choice=self.records.choice(config) if config is not None and config.addresses else None,
             is_semi_sync_configured=config is not None and config.semi_sync,
             is_limit_used_up=bool(self.inquiry.budget_at(session.address).used_up),
@@ -290,7 +183,7 @@ class BinlogReceiver:
         """Yield what keeps a new connection from reaching the source, unless the receiver's error says so."""
         if self.start_check.problem is not None and not self._outcome.error:
             yield self.start_check.problem
-        seen = self.last_poll(self._sessions.address) if self._outcome.is_running else None
+        seen = self.last_poll(self._current.address) if self._outcome.is_running else None
         if seen is not None and (decision := seen.source_decision).problem == ProblemCode.WRONG_SERVER:
             yield Problem(
                 code=decision.problem, subject=seen.report.address, text=decision.text, advice=decision.advice
@@ -301,7 +194,7 @@ class BinlogReceiver:
         """The source's present Unix time, or None while the receiver does not pull."""
         if not self._outcome.is_running:
             return None
-        return self._sessions.get_session_snapshot().clock_offset + trio.current_time()
+        return self._current.get_session_snapshot().clock_offset + trio.current_time()
 
     def last_poll(self, address: str) -> ServerExamination | None:
         """Return the result of the latest poll of a known database server other than the current source, or None if
@@ -314,11 +207,11 @@ class BinlogReceiver:
         many connection attempts have failed.
         """
         # Take no snapshot of the session, because the leader asks at every Raft tick.
-        session, is_running = self._sessions, self._outcome.is_running
+        session, is_running = self._current, self._outcome.is_running
         quiet = session.seconds_since_idle_heartbeat if is_running else None
         # Do not count silence while a source that has answered is still searching its binlog files for the start
         # position.
-        is_searching = not self._has_run and (session.has_dump or self.inquiry.comparing > 0)
+        is_searching = not self._has_run and (session.pump is not None or self.inquiry.comparing > 0)
         return ReplicationConnectionState(
             is_running=is_running,
             has_recent_idle_heartbeat=quiet is not None and quiet < 2 * SOURCE_HEARTBEAT_PERIOD_SECONDS,
@@ -354,7 +247,7 @@ class BinlogReceiver:
         it. Time during which the source's port refused connections does not count.
         """
         now, files = trio.current_time(), self._relay.state.files
-        received_at = now - (self._clock() - (files[-1].last_received if files else 0))
+        received_at = now - (self._host.clock() - (files[-1].last_received if files else 0))
         heard_at, down_since = max(self._heard_at, received_at), self.inquiry.down_since
         if self._outcome.is_running:
             return now - self.source_heard_at
@@ -363,7 +256,7 @@ class BinlogReceiver:
     @property
     def source_heard_at(self) -> float:
         """When the running dump last had data. Unlike the silence, this does not excuse the node's own delay."""
-        return self._sessions.source_heard_at
+        return self._current.source_heard_at
 
     @property
     def source_max_binlog_size(self) -> int:
@@ -373,18 +266,18 @@ class BinlogReceiver:
     @property
     def last_idle_heartbeat_time(self) -> float | None:
         """The time at which the source last signalled that it had nothing more to send, or None if unknown."""
-        return last_idle_heartbeat_time(self._outcome, self._sessions.get_session_snapshot(), self._clock())
+        return last_idle_heartbeat_time(self._outcome, self._current.get_session_snapshot(), self._host.clock())
 
     @property
     def skipped_binlog_range(self) -> tuple[str, int, int] | None:
         """The binlog range (file, start position, end position) that the source skipped after the last event it sent,
         because the relay already has those GTIDs. None if nothing was skipped.
         """
-        return self._sessions.skipped_binlog_range
+        return self._current.skipped_binlog_range
 
     def seconds_behind(self) -> int | None:
         """Return the relay's replication lag behind the source in seconds, or None if replication is not running."""
-        return seconds_behind(self._outcome, self._sessions.get_session_snapshot(), self._clock())
+        return seconds_behind(self._outcome, self._current.get_session_snapshot(), self._host.clock())
 
     def _is_current_source(self, server_uuid: str) -> bool:
         config = self._relay.state.source_config
@@ -401,15 +294,15 @@ class BinlogReceiver:
                 is_managed = judge_source_hosting(self._relay.state).is_managed
                 error = SourceHistoryDivergedError(differs, is_managed=is_managed).explain()
                 stop = divergence_to_problem(differs, is_managed=is_managed)
-        error = add_channel_option_to_commands(error, self._channel_name)
+        error = add_channel_option_to_commands(error, self._host.channel_name)
         if (status, error) != (self._outcome.status, self._outcome.error):
             self._status_changed.notify_all_waiters()
             if error:
-                _log.warning(status, reason=error, source=self._sessions.address, **self._named)
+                _log.warning(status, reason=error, source=self._current.address, **self._named)
             # Log the status change only if a source address is known, so that the line can name the source. The first
             # connection attempt logs its own "connecting" line.
-            elif self._sessions.address:
-                _log.info(status, source=self._sessions.address, **self._named)
+            elif self._current.address:
+                _log.info(status, source=self._current.address, **self._named)
         self._outcome = replace(self._outcome, status=status, error=error, divergence_problem=stop)
         for state in metrics.RECEIVER_STATES:
             self._metrics.status(state).set(state == status)
@@ -467,13 +360,13 @@ class BinlogReceiver:
         """
         async with trio.open_nursery() as self._sessions.handoff.nursery:
             while True:
-                term = await self._node.leadership.wait_ready()
-                self._sessions.lapses = AsyncCommitTracker()
+                term = await self._host.node.leadership.wait_ready()
+                self._current.lapses = AsyncCommitTracker()
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._run_while_leader)
                     nursery.start_soon(self._disk.run)
                     nursery.start_soon(self.inquiry.places.run)
-                    await self._node.leadership.wait_lost(term)
+                    await self._host.node.leadership.wait_lost(term)
                     nursery.cancel_scope.cancel()
                 self._set_status("stopped")
 
@@ -527,7 +420,7 @@ class BinlogReceiver:
                 if present is None or present != self._expected:
                     return
                 config, self._expected = present, None
-            changed = self._changed()
+            changed = self._host.changed()
             with trio.move_on_at(next_aligned_wakeup_time(POLL_SECONDS)) as self._looking:
                 await changed.wait()
 
@@ -536,7 +429,7 @@ class BinlogReceiver:
         not appear up to date. Reconnect if only the binlog connection is dead.
         """
         while True:
-            left = self._timings.source_silence_seconds - self._sessions.source_silence_seconds
+            left = self._timings.source_silence_seconds - self._current.source_silence_seconds
             await trio.sleep(max(left, POLL_SECONDS / 5))
             if self._outcome.is_running:
                 self._heard_at = self.source_heard_at
@@ -551,14 +444,14 @@ class BinlogReceiver:
 
     @property
     def _is_source_silent(self) -> bool:
-        return self._sessions.source_silence_seconds >= self._timings.source_silence_seconds
+        return self._current.source_silence_seconds >= self._timings.source_silence_seconds
 
     @property
     def _is_dump_silent(self) -> bool:
         """Whether the binlog dump has stopped sending heartbeats. A dump that has not reached the end of the binary log
         does not count, because the source may still be reading its files.
         """
-        return self._sessions.has_reached_binlog_end and self._is_source_silent
+        return self._current.has_reached_binlog_end and self._is_source_silent
 
     async def _reconnect_if_source_answers(self) -> None:
         """Reconnect if the binlog dump has gone silent although the source answers on another connection. That happens
@@ -578,7 +471,7 @@ class BinlogReceiver:
         """Replicate from the selected source server, and start over whenever the polling of the servers selects a
         different source.
         """
-        self._sessions.following.reset_retry_state()
+        self._current.following.reset_retry_state()
         while True:
             with trio.CancelScope() as self._pulling:
                 await self._run_sessions_with_retries(config)
@@ -627,7 +520,7 @@ class BinlogReceiver:
                 continue
             if decision is not None and decision.problem == ProblemCode.WRONG_SERVER:
                 self._set_status("connecting", error.explain())
-                await trio.sleep(timings.retry_delay_min_seconds * self._random.uniform(0.75, 1.25))
+                await trio.sleep(timings.retry_delay_min_seconds * self._host.random.uniform(0.75, 1.25))
                 continue
             if isinstance(error, SourceStreamError) and error.fatal:
                 self._set_status("error", error.explain(), self._find_divergence_problem(config, error))
@@ -651,7 +544,7 @@ class BinlogReceiver:
                 backoff.reset()
             # Randomize the delay, so that clusters that lost the same source do not all reconnect at once.
             with trio.CancelScope() as self._pausing:
-                await self._pause_after(error, config, backoff.next_delay() * self._random.uniform(0.75, 1.25))
+                await self._pause_after(error, config, backoff.next_delay() * self._host.random.uniform(0.75, 1.25))
 
     async def _pause_after(self, error: KingbusError, config: SourceConfig, seconds: float) -> None:
         """Wait, but only until the source is back if another server was refused for its transactions.
@@ -683,8 +576,8 @@ class BinlogReceiver:
     async def _replicate_until_error(self, config: SourceConfig) -> KingbusError:
         """Connect to the source and replicate until an error occurs, and return that error instead of raising it."""
         self._has_run = False
-        self._gate.review()
-        if self._is_full() and not self._gate.is_purge_postponed:
+        self._host.gate.review()
+        if self._host.is_full() and not self._host.gate.is_purge_postponed:
             return ReservedDiskSpaceFullError(DISK_RESERVE_FULL_TEXT)
         # If the status is still `running` from the previous connection to the source, change it to `connecting`.
         if self._outcome.is_running:
@@ -752,7 +645,7 @@ class BinlogReceiver:
             # The source ended this binlog dump because another replica connected with the same identity, which may be a
             # new leader. Confirm leadership with a Raft majority before reconnecting; losing it cancels this task.
             with contextlib.suppress(KingbusError):
-                await self._node.read_index()
+                await self._host.node.read_index()
         return False
 
     def _mark_replication_running(self) -> None:

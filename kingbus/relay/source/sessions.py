@@ -9,7 +9,7 @@ A session ends when a proposal is refused or lost, when the connection fails, or
 """
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
@@ -17,11 +17,9 @@ from typing import Final
 import trio
 
 from kingbus.base import log, metrics
-from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import Command, ReceiverSession, SourceConfig
 from kingbus.base.tasks import race
-from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.errors import (
     AnonymousTransactionError,
     BinlogFileNameReusedError,
@@ -39,17 +37,14 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.servers.connection import SourceConnection
 from kingbus.mysql.servers.errors import MissingTransactionsError, SourceBusyError
-from kingbus.mysql.servers.group import ReplicationGroup, add_group_members_to_variables, get_stored_group_variables
+from kingbus.mysql.servers.group import add_group_members_to_variables, get_stored_group_variables
 from kingbus.mysql.servers.server_info import (
     AUTO_MODE,
     FILE_POSITION_MODE,
     GTID_MODE,
     SourceInfo,
-    SourcePollResult,
-    SourceSettings,
     clock_difference,
     get_stored_filters,
-    source_setting_warnings,
 )
 from kingbus.mysql.servers.wire.commands import (
     build_dump_by_gtid_set_command,
@@ -61,34 +56,24 @@ from kingbus.mysql.servers.wire.commands import (
     resume_point_for_range,
     to_gtid_resume_point,
 )
-from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.log.proposals import propose_and_wait_until_applied
-from kingbus.relay.retention.gate import PullFacts, ReceiverGate
 from kingbus.relay.source.choice.anonymous_part import AnonymousPart
 from kingbus.relay.source.choice.decision import SourceDecision, decide_source_action
 from kingbus.relay.source.choice.history import DivergenceKind, SourceHistoryDivergedError, differing
 from kingbus.relay.source.choice.inputs import SourceDecisionContext
-from kingbus.relay.source.choice.inquiry import (
-    RelayIdentityProvider,
-    ServerExamination,
-    SourceExaminer,
-    SourceLoginParameters,
-)
+from kingbus.relay.source.choice.inquiry import ServerExamination
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.choice.place.finder import LOST_FILE_ERRORS
-from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.choice.unshared import find_gtids_to_waive
 from kingbus.relay.source.damage import GTID_MODE_REFUSALS, UNREADABLE_EVENT_ERRORS, UnreadableEvent, locate_failure
-from kingbus.relay.source.modes import AWAITING_GTIDS_TEXT, ChangeToGtidsTask, FirstModeChooser
-from kingbus.relay.source.monitor.address import ServerAddressPollState
-from kingbus.relay.source.monitor.commits import AsyncCommitTracker, HangTracker
-from kingbus.relay.source.monitor.group_role import GroupRoleFollower, build_group_role_variable
+from kingbus.relay.source.modes import ChangeToGtidsTask, FirstModeChooser
+from kingbus.relay.source.monitor.group_role import build_group_role_variable
 from kingbus.relay.source.monitor.monitor import SourceMonitor
-from kingbus.relay.source.monitor.retention import RetentionMeasure, get_measure_of
-from kingbus.relay.source.monitor.safety import should_keep_semi_sync_settings
-from kingbus.relay.source.polling import CommitSafetyRecorder, SourceSettingsWatcher, record_semi_sync_off_at_start
+from kingbus.relay.source.monitor.retention import get_measure_of
+from kingbus.relay.source.polling import SourceSettingsWatcher, record_semi_sync_off_at_start
 from kingbus.relay.source.session_plan import choose_start_binlog_file, defer_change_to_gtids, plan_replication_session
+from kingbus.relay.source.session_state import SessionState
 from kingbus.relay.source.spare import SpareSourceConnectionPool
-from kingbus.relay.source.status import DumpProgress, ReplicationSessionSnapshot, SemiSyncAckPosition, derive_pull_facts
 from kingbus.relay.source.stream.acknowledger import SemiSyncConnectionCloser
 from kingbus.relay.source.stream.column_watch import ColumnWatch
 from kingbus.relay.source.stream.dated_stream import TimestampedIngestStream
@@ -97,13 +82,10 @@ from kingbus.relay.source.stream.pump import BinlogDumpReader
 from kingbus.relay.state.choice import (
     REASON_FAILOVER,
     REASON_NAMED_BY_OPERATOR,
-    copy_with_next_revision,
-    select_gtids_written_by,
 )
 from kingbus.relay.state.command import MIN_VERSION_FOR_ENCRYPTED_SESSIONS, MIN_VERSION_FOR_READER_STOPS
 from kingbus.relay.state.hosting import judge_source_hosting
 from kingbus.relay.state.places import find_next_range
-from kingbus.relay.state.promotion import get_unfinished_promotion
 from kingbus.relay.state.source_variables import (
     build_restored_variable,
     inherit_secure_transport,
@@ -218,170 +200,36 @@ class DumpRetryPlan:
 @dataclass(eq=False, kw_only=True)
 class ReplicationSessionRunner:
     """Runs replication sessions with the source, one at a time. A session is one connection, from the login to the end
-    of its binlog dump. `get_session_snapshot` returns the current session's state.
+    of its binlog dump. `current` holds its state.
 
-    `going_on` is called whenever binlog events arrive. `full_wait_seconds` is how long a session waits while the
-    reserved disk space (`reserve-data-size`) is full. `named` holds fields to add to log lines. `Receiver`
-    describes the other arguments.
+    `going_on` is called whenever binlog events arrive.
     """
 
-    node: RaftDriver
-    relay: ChannelBinlogReader
-    identity: RelayIdentityProvider
-    inquiry: SourceExaminer
-    records: SourceChoiceStore
+    current: SessionState
     monitor: SourceMonitor
     spare: SpareSourceConnectionPool
     first_mode: FirstModeChooser
-    gate: ReceiverGate
-    is_full: Callable[[], bool]
     going_on: Callable[[], None]
-    clock: Callable[[], float]
-    full_wait_seconds: float
-    batch_bytes: int
-    batch_interval: float
     counts: metrics.ReceiverMetrics
-    named: Mapping[str, str]
     retry: DumpRetryPlan = field(default_factory=DumpRetryPlan, init=False)
     handoff: SemiSyncConnectionCloser = field(default_factory=SemiSyncConnectionCloser, init=False)
-    hangs: HangTracker = field(default_factory=HangTracker, init=False)
-    lapses: AsyncCommitTracker = field(default_factory=AsyncCommitTracker, init=False)
     proposed: int = field(default=0, init=False)
     """The total number of Raft log entries proposed by all finished replication connections. An increase shows that
     the last connection made progress.
     """
-    _facts: ReplicationSessionSnapshot = field(default_factory=ReplicationSessionSnapshot, init=False)
-    """The values of the current replication session that rarely change, such as the source's address. The method
-    `get_session_snapshot` adds the latest polls and the binlog dump's progress.
-    """
-    _measured: tuple[ReceiverSession, ReplicationSessionSnapshot, ReplicationSessionSnapshot] | None = field(
-        default=None, init=False
-    )
-    _server: ServerAddressPollState | None = field(default=None, init=False)
-    """The object that holds the login and poll results for the source address of the latest replication
-    connection.
-    """
-    _first_poll: SourcePollResult | None = field(default=None, init=False)
-    """The poll from before the dump, which serves until the polling connection answers."""
-    _asked_at: float | None = field(default=None, init=False)
-    """The time since which the session has been waiting for the source to answer its login and first queries."""
-    _pump: BinlogDumpReader | None = field(default=None, init=False)
-    """The object that reads the current dump, or None if no dump is running."""
 
     def __post_init__(self) -> None:
-        self.following = GroupRoleFollower(relay=self.relay, inquiry=self.inquiry, records=self.records)
-
-    @property
-    def address(self) -> str:
-        """The address of the source that the receiver is using, or tried last."""
-        return self._facts.address
-
-    @property
-    def source_silence_seconds(self) -> float:
-        """The seconds for which this node has listened in vain for an answer to a login, or for data of the dump."""
-        since = self._silent_since
-        return 0.0 if since is None else own_delay.seconds_since(since)
-
-    @property
-    def source_heard_at(self) -> float:
-        """When the source's present silence began, or now if the node is not waiting for it."""
-        since = self._silent_since
-        return trio.current_time() if since is None else since
-
-    @property
-    def _silent_since(self) -> float | None:
-        return self._asked_at if self._pump is None else self._pump.waiting_since
-
-    @property
-    def has_dump(self) -> bool:
-        return self._pump is not None
-
-    @property
-    def seconds_since_idle_heartbeat(self) -> float | None:
-        """The seconds since the source said that it has nothing more to send, or None."""
-        since = None if self._pump is None else self._pump.quiet_at
-        return None if since is None else trio.current_time() - since
-
-    @property
-    def is_source_read_only(self) -> bool:
-        return self._server is not None and self._server.read_only
-
-    @property
-    def has_reached_binlog_end(self) -> bool:
-        """Whether the dump has reached the end of the source's binary log, as shown by a heartbeat or a request for an
-        acknowledgement.
-        """
-        pump = self._pump
-        if pump is None or pump.acknowledger is None:
-            return False
-        return pump.quiet_at is not None or pump.acknowledger.ack_request_count > 0
-
-    @property
-    def skipped_binlog_range(self) -> tuple[str, int, int] | None:
-        """The binlog range (file, start position, end position) that the source skipped after the last event it sent,
-        because the relay already has those GTIDs. None if nothing was skipped.
-        """
-        return None if self._pump is None else self._pump.stream.trailing_skipped_range
-
-    def get_session_snapshot(self) -> ReplicationSessionSnapshot:
-        """Return a snapshot of the current replication session, including its latest polls and the progress of its
-        dump.
-        """
-        server, state = self._server, self.relay.state
-        unsent = GtidSet()
-        if server is not None and server.polls and state.source and state.source.mode != FILE_POSITION_MODE:
-            logging = select_gtids_written_by(state.source.source_uuid, server.polls[-1].logging)
-            unsent = logging.subtract(state.executed)
-        return replace(
-            self._add_measured_retention(),
-            unsent=unsent,
-            group_role_problem=self.following.problem,
-            unacknowledged_commits=self.lapses.last,
-            hung_commits=self.hangs.last,
-            recent_source_polls=() if server is None else server.polls,
-            source_has_older_log=None if server is None else server.has_older_log,
-            login_lockout_problem=None if server is None else server.lockout,
-            read_only=self.is_source_read_only,
-            source_silence_seconds=self.source_silence_seconds,
-            dump_progress=None if self._pump is None else _snapshot_dump_progress(self._pump),
-        )
-
-    def _add_measured_retention(self) -> ReplicationSessionSnapshot:
-        """Return the session's facts, in which what the relay has seen overrules the source's variables."""
-        source, choice = self.relay.state.source, self.relay.state.choice
-        if source is None or (choice is not None and choice.server_uuid != source.source_uuid):
-            return self._facts
-        # This runs for each batch, so the result is kept until either input is replaced.
-        if self._measured is None or self._measured[0] is not source or self._measured[1] is not self._facts:
-            seconds = RetentionMeasure.from_variables(source.variables).seconds
-            measured = replace(self._facts, source_keeps_seconds=seconds, is_retention_measured=True)
-            self._measured = source, self._facts, measured if seconds else self._facts
-        return self._measured[2]
-
-    def pull_facts(self) -> PullFacts:
-        """Return what decides whether the receiver may pause for a reader of the log."""
-        state = self.relay.state
-        config = state.source_config
-        if config is None or not config.started:
-            return PullFacts()
-        polls = () if self._server is None else self._server.polls
-        return derive_pull_facts(
-            self._add_measured_retention(),
-            dump=None if self._pump is None else _snapshot_dump_progress(self._pump),
-            poll=polls[-1] if polls else self._first_poll,
-            is_promoting=get_unfinished_promotion(self.records.choice(config)) is not None,
-            newest=state.files[-1] if state.files else None,
-            now=self.clock(),
-        )
+        self.inquiry = self.current.inquiry
+        self.host, self.relay, self.records = self.inquiry.host, self.inquiry.relay, self.inquiry.records
 
     async def run(self, config: SourceConfig) -> None:
         """Connect to the selected source and replicate its binlog. This method never returns normally, but raises the
         error that ended the connection.
         """
         await self._defer_change_to_gtids(config)
-        address = self.records.choice(config).address
-        if self.address != address:
-            self._facts = replace(self._facts, address=address)
+        current, address = self.current, self.records.choice(config).address
+        if current.address != address:
+            current.facts = replace(current.facts, address=address)
             _log.info("connecting", source=address)
 
         def context() -> SourceDecisionContext:
@@ -397,35 +245,34 @@ class ReplicationSessionRunner:
         login = SourceLoginParameters(config=config, address=address)
         if config.semi_sync:
             login = self.inquiry.add_spare_connection_fallback(login, self.spare.take_spare_connection)
-        self._asked_at = trio.current_time()
+        current.asked_at = trio.current_time()
         try:
             examined, connection = await self.inquiry.examine_and_connect_for_dump(login, context)
         finally:
-            self._asked_at = None
+            current.asked_at = None
         if connection is None:
             raise ServerNotUsableError(examined.source_decision, examined.report.info)
-        info = examined.report.info
-        assert info is not None
-        self._server = server = self.monitor.get_address_monitor(address)
+        info = examined.info
+        current.server = server = self.monitor.get_address_monitor(address)
         try:
             await self._register_and_record_source(config, connection, examined)
             if config.mode == AUTO_MODE:
                 await self.first_mode.store_choice(config, info)
                 await _wait_for_restart_with_new_config()
             server.reset_for_new_session(info)
-            self._facts = replace(
-                self._facts,
+            current.facts = replace(
+                current.facts,
                 is_encrypted=connection.is_encrypted,
-                clock_difference=clock_difference(info, self.clock()),
+                clock_difference=clock_difference(info, self.host.clock()),
                 is_in_group=bool(info.group_name),
                 is_relay=info.waived_gtids is not None,
             )
-            self._record_source_settings(info)
+            current.record_source_settings(info)
             if not config.semi_sync:
                 # With semi-sync the question could hang behind a commit that waits for this dump.
                 await self.inquiry.read_hourly_limits(connection, info)
             word = await connection.request_semi_sync() if config.semi_sync else ""
-            self._facts = replace(self._facts, semi_sync_source_or_master=word)
+            current.facts = replace(current.facts, semi_sync_source_or_master=word)
             if config.semi_sync and not word:
                 _log.warning("the source does not support semi-sync; continuing without it", source=address)
             first_file = "" if config.mode == FILE_POSITION_MODE else None
@@ -437,18 +284,18 @@ class ReplicationSessionRunner:
             # On MariaDB, kill the binlog dump that the previous leader may have left open. That is safe at this point,
             # because committing the session's Raft log entry has proved that this node is the leader.
             if word and info.flavor == MARIADB:
-                await connection.kill_previous_dump(self._identity_at_source(config)[0])
+                await connection.kill_previous_dump(current.identity_at_source(config)[0])
             self.counts.sessions.inc()
             await self._request_and_read_dump(
                 config, connection, info, session, first_file, examined.relay_source_state.anonymous_part
             )
         finally:
             self._close_or_hand_off_connection(connection)
-            if self._pump is not None:
-                self.proposed += self._pump.proposed
-                self._pump = None
+            if current.pump is not None:
+                self.proposed += current.pump.proposed
+                current.pump = None
             server.clear_replication_session_state()
-            self.gate.end_session()
+            self.host.gate.end_session()
             self.counts.open_transaction_bytes.set(0)
             self.counts.semi_sync_active.set(0)
 
@@ -457,16 +304,16 @@ class ReplicationSessionRunner:
         if (deferred := defer_change_to_gtids(self.relay.state, config)) is config:
             return
         if config == self.relay.state.source_config:
-            await propose_and_wait_until_applied(self.node, Command(source_config=deferred))
+            await propose_and_wait_until_applied(self.host.node, Command(source_config=deferred))
         await _wait_for_restart_with_new_config()
 
     def _close_or_hand_off_connection(self, connection: SourceConnection) -> None:
-        acknowledger = self._pump.acknowledger if self._pump is not None else None
+        acknowledger = self.current.acknowledger
         has_semi_sync = acknowledger is not None and acknowledger.has_semi_sync_headers
         # After a loss of Raft leadership, keep the semi-sync connection open until the new leader has connected, but
         # only on MySQL. MariaDB starts the new binlog dump only after the old one has ended.
         is_mysql = self.relay.state.flavor != MARIADB
-        if has_semi_sync and is_mysql and not self.node.leadership.is_ready:
+        if has_semi_sync and is_mysql and not self.host.node.leadership.is_ready:
             self.handoff.start_connection_handoff(connection)
         else:
             connection.close()
@@ -486,12 +333,11 @@ class ReplicationSessionRunner:
         """Register as a replica at the examined server (COM_REGISTER_SLAVE), and record in the Raft log that this
         server is the source.
         """
-        info, identity = examined.report.info, self.identity
-        assert info is not None
-        host, port = identity.reported(info.address)
-        server_id, server_uuid = self._identity_at_source(config)
+        info = examined.info
+        host, port = self.host.identity.reported(info.address)
+        server_id, server_uuid = self.current.identity_at_source(config)
         await connection.introduce(replica_uuid=server_uuid)
-        self._first_poll = None
+        self.current.first_poll = None
         # COM_REGISTER_SLAVE hangs while a GRANT or similar statement waits for semi-sync. A spare connection is used in
         # just that situation, so skip the registration on it; `SourceSettingsWatcher` registers later.
         if not connection.is_spare:
@@ -519,20 +365,12 @@ class ReplicationSessionRunner:
 
         The poll can hang for the same reason as the registration.
         """
-        if self.pull_facts().is_awaited:
+        if self.current.pull_facts().is_awaited:
             return
-        await connection.allow_long_pauses(self.gate.choose_longest_pause(info.binlog_retention_seconds))
+        await connection.allow_long_pauses(self.host.gate.choose_longest_pause(info.binlog_retention_seconds))
         if config.semi_sync and info.has_semi_sync and info.semi_sync:
-            self._first_poll = await connection.pulse()
-            self.hangs.begin(self.address, self._first_poll.semi_sync)
-
-    def _identity_at_source(self, config: SourceConfig) -> tuple[int, str]:
-        """Return the server id and UUID that the relay uses at the source. The source ends a dump when another dump
-        arrives with the same identity.
-        """
-        if config.trial:
-            return 1 << 30 | int(config.trial[:7], 16), config.trial
-        return self.identity.server_id_of(config), self.identity.server_uuid_of(config)
+            self.current.first_poll = await connection.pulse()
+            self.current.hangs.begin(self.current.address, self.current.first_poll.semi_sync)
 
     def _recheck_source_decision(
         self, login: SourceLoginParameters, examined: ServerExamination, context: SourceDecisionContext
@@ -582,8 +420,8 @@ class ReplicationSessionRunner:
         )
         proposed = ReceiverSession(
             channel=self.relay.state.channel,
-            member_id=self.node.member_id,
-            term=self.node.leadership.term,
+            member_id=self.host.node.member_id,
+            term=self.host.node.leadership.term,
             epoch=plan.epoch,
             source_uuid=info.server_uuid.lower(),
             source_id=info.server_id,
@@ -601,7 +439,7 @@ class ReplicationSessionRunner:
             gtid_mode=info.gtid_mode.upper(),
         )
         proposed.is_encrypted = is_encrypted and self.records.lowest_version() >= MIN_VERSION_FOR_ENCRYPTED_SESSIONS
-        session = await propose_and_wait_until_applied(self.node, Command(receiver_session=proposed))
+        session = await propose_and_wait_until_applied(self.host.node, Command(receiver_session=proposed))
         state = self.relay.state
         if state.session != session:
             raise ReplicationSessionEndedError(
@@ -622,8 +460,7 @@ class ReplicationSessionRunner:
     ) -> None:
         point = self.relay.state.get_replication_resume_position()
         assert point.session == session
-        assert self._server is not None
-        changing = ChangeToGtidsTask(node=self.node, relay=self.relay, session=session)
+        changing = ChangeToGtidsTask(node=self.host.node, relay=self.relay, session=session)
         # With semi-sync the questions could hang behind a commit that waits for this dump.
         if config.awaits_gtids and not config.semi_sync and await changing.ask(connection):
             await _wait_for_restart_with_new_config()
@@ -641,14 +478,14 @@ class ReplicationSessionRunner:
             point, first_file = (resume_point_for_header_only_dump(point), self.retry.headerless_file_name)
         stream = TimestampedIngestStream(
             point,
-            clock=self.clock,
-            clock_difference=self._facts.clock_difference,
+            clock=self.host.clock,
+            clock_difference=self.current.facts.clock_difference,
             first_rotate_has_crc=info.checksum != "NONE",
-            batch_bytes=self.batch_bytes,
+            batch_bytes=self.host.batch_bytes,
             is_numbered=not config.compression,
             head_only=head_only,
         )
-        server_id, server_uuid = self._identity_at_source(config)
+        server_id, _ = self.current.identity_at_source(config)
         if head_only:
             command, body = build_dump_from_file_start(self.retry.headerless_file_name, server_id=server_id)
         elif start[0]:
@@ -678,47 +515,22 @@ class ReplicationSessionRunner:
         )
         columns = ColumnWatch(self.relay, self.records.update_source_choice, semi_sync=config.semi_sync)
         watches_columns = columns.is_needed and self.records.lowest_version() >= MIN_VERSION_FOR_READER_STOPS
-        self._pump = BinlogDumpReader(
+        self.current.pump = pump = BinlogDumpReader(
             connection,
             stream,
-            node=self.node,
-            relay=self.relay,
+            self.host,
             session=session,
             semi_sync=config.semi_sync,
-            is_full=self.is_full,
-            gate=self.gate,
             columns=columns if watches_columns else None,
-            full_wait_seconds=self.full_wait_seconds,
-            batch_interval=self.batch_interval,
             going_on=self._report_progress,
             counts=self.counts,
         )
-        self._record_semi_sync_state(is_on=info.semi_sync)
-        acknowledger = self._pump.acknowledger
-        keeper = CommitSafetyRecorder(
-            self.records, config, facts=self.get_session_snapshot, clock=self.clock, is_on=info.semi_sync
-        )
-        watch = SourceSettingsWatcher(
-            partial(self._open_polling_connection, config, info),
-            monitor=self._server,
-            inquiry=self.inquiry,
-            node=self.node,
-            relay=self.relay,
-            session=session,
-            info=info,
-            changed=self._record_source_settings,
-            pulsed=partial(self._process_semi_sync_poll, config, info, keeper),
-            asked=lambda: 0 if acknowledger is None else acknowledger.ack_request_count,
-            follow=lambda group: self._switch_group_member_if_needed(config, group),
-            identity=(server_id, server_uuid),
-            registered=connection.registered,
-            gate=self.gate,
-            reported=lambda: self.identity.reported(info.address),
-        )
+        self.current.record_semi_sync_state(is_on=info.semi_sync)
+        watch = SourceSettingsWatcher(self.current, config, info, session=session, registered=connection.registered)
         try:
-            pull = partial(race, self._pump.run, watch.run)
+            pull = partial(race, pump.run, watch.run)
             if config.awaits_gtids:
-                await race(pull, partial(changing.run, partial(self._open_polling_connection, config, info)))
+                await race(pull, partial(changing.run, partial(self.current.open_polling_connection, config, info)))
                 await _wait_for_restart_with_new_config()
             await pull()
         except LOST_FILE_ERRORS as error:
@@ -745,7 +557,7 @@ class ReplicationSessionRunner:
         except UNREADABLE_EVENT_ERRORS as error:
             if isinstance(error, ChecksumMismatchError):
                 self.counts.checksum_mismatches.inc()
-            if self._pump.quiet_at is not None:
+            if pump.quiet_at is not None:
                 # This dump has read the whole binary log, so an earlier failure was a passing one.
                 self.retry.unreadable = None
             event = locate_failure(error, point, stream.next_event_place, self.relay.state.visible.place)
@@ -776,89 +588,10 @@ class ReplicationSessionRunner:
 
     def _report_progress(self) -> None:
         """Report that events arrive, unless they may only lead up to a known damage again."""
-        if not (self._stuck_at and self._pump and self._pump.stream.has_partial_input):
+        if not (self._stuck_at and (pump := self.current.pump) and pump.stream.has_partial_input):
             self.going_on()
-
-    async def _open_polling_connection(self, config: SourceConfig, info: SourceInfo) -> SourceConnection:
-        """Open a second connection, for polling, to the same server from which the relay is replicating."""
-        return (await self.inquiry.reach(SourceLoginParameters(config=config, address=info.address), info))[0]
-
-    async def _process_semi_sync_poll(
-        self, config: SourceConfig, info: SourceInfo, keeper: CommitSafetyRecorder, poll: SourcePollResult
-    ) -> None:
-        """Process one poll of the source's semi-sync state: count the commits made without an acknowledgement, and
-        record in the Raft log whether a failover could lose commits.
-        """
-        self._first_poll = None
-        if poll.semi_sync is not None:
-            self._record_semi_sync_state(is_on=poll.semi_sync.is_enabled)
-            self.hangs.record(self.address, poll.semi_sync)
-            if config.semi_sync and not poll.read_only:
-                counter, now = poll.semi_sync.unacknowledged, trio.current_time()
-                if lapse := self.lapses.record_counter_reading(self.address, info.server_uuid, counter, now):
-                    _log.warning(str(lapse), **self.named)
-            choice = self.records.choice(config)
-            is_kept = should_keep_semi_sync_settings(
-                choice, is_read_only=poll.read_only, is_enabled=poll.semi_sync.is_enabled
-            )
-            if not is_kept and dict(choice.semi_sync) != poll.semi_sync.settings:
-                choice = copy_with_next_revision(choice)
-                choice.ClearField("semi_sync")
-                choice.semi_sync.update(poll.semi_sync.settings)
-                await self.records.store_source_choice(choice)
-        await keeper.record_latest_poll()
-
-    async def _switch_group_member_if_needed(self, config: SourceConfig, group: ReplicationGroup | None) -> None:
-        """If the source lacks the wanted role in its replication group (primary or secondary), raise
-        SwitchGroupMemberError to switch to a member that has the role. Log a warning if no such member is usable.
-        """
-        before = self.following.problem
-        await self.following.switch_member_if_role_differs(config, group)
-        if self.following.problem and not before:
-            _log.warning(self.following.problem, source=self.address, **self.named)
-
-    def _record_semi_sync_state(self, *, is_on: bool) -> None:
-        if self._pump is not None and self._pump.acknowledger is not None:
-            self._pump.acknowledger.is_on = is_on
-
-    def _record_source_settings(self, reported: SourceInfo | SourceSettings) -> None:
-        """Store the source's latest `max_binlog_size`, semi-sync state, binlog retention and clock, and log any new
-        warning about its settings.
-        """
-        self.inquiry.remember_max_binlog_size(reported.variables)
-        self._record_semi_sync_state(is_on=reported.semi_sync)
-        warnings, config = source_setting_warnings(reported), self.relay.state.source_config
-        if config is not None and config.awaits_gtids:
-            warnings = (*warnings, AWAITING_GTIDS_TEXT)
-        if warnings != self._facts.warnings:
-            for warning in warnings:
-                _log.warning(warning, source=self.address, **self.named)
-        self._facts = replace(
-            self._facts,
-            warnings=warnings,
-            source_keeps_seconds=reported.binlog_retention_seconds,
-            clock_offset=reported.clock - trio.current_time(),
-        )
 
 
 async def _wait_for_restart_with_new_config() -> None:
     """Wait to be cancelled by the receiver, which starts anew whenever the stored configuration has changed."""
     await trio.sleep_forever()
-
-
-def _snapshot_dump_progress(pump: BinlogDumpReader) -> DumpProgress:
-    acknowledger, acknowledged = pump.acknowledger, None
-    if acknowledger is not None:
-        acknowledged = SemiSyncAckPosition(
-            source_waits_for_acks=acknowledger.source_waits_for_acks,
-            is_requested=acknowledger.may_source_await_ack,
-            file=acknowledger.file_name,
-            position=acknowledger.position,
-        )
-    return DumpProgress(
-        seconds_since_idle_heartbeat=None if pump.quiet_at is None else trio.current_time() - pump.quiet_at,
-        is_behind=pump.is_behind,
-        last_event_time=pump.stream.last_event_time,
-        acknowledged_position=acknowledged,
-        incident=pump.stream.incident,
-    )

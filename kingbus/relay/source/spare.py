@@ -31,8 +31,8 @@ from kingbus.mysql.servers.errors import (
 )
 from kingbus.mysql.servers.server_info import StandbyConnectionAccount
 from kingbus.relay.log.channel_log import ChannelBinlogReader
-from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParameters
-from kingbus.relay.source.choice.records import SourceChoiceStore
+from kingbus.relay.source.choice.inquiry import SourceExaminer
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.monitor.login_check import LoginRetryState
 from kingbus.relay.source.monitor.restarts import ServerProcessIdentity, SourceRestartDetector
 from kingbus.relay.state.promotion import PROMOTION_SOURCE_SWITCHED
@@ -97,18 +97,9 @@ class SpareSourceConnectionPool:
     even if the source accepts no new logins. Every node must call `run`.
     """
 
-    def __init__(
-        self,
-        *,
-        relay: ChannelBinlogReader,
-        records: SourceChoiceStore,
-        inquiry: SourceExaminer,
-        counts: metrics.ReceiverMetrics,
-    ) -> None:
-        self._relay = relay
-        self._records = records
-        self._inquiry = inquiry
-        self._restarts = SourceRestartDetector(relay=relay, records=records, inquiry=inquiry)
+    def __init__(self, inquiry: SourceExaminer, counts: metrics.ReceiverMetrics) -> None:
+        self._inquiry, self._relay, self._records = inquiry, inquiry.relay, inquiry.records
+        self._restarts = SourceRestartDetector(inquiry)
         self._gauge = counts.spare_connections
         self._held: list[_SpareConnection] = []
         self._kept_for: tuple[object, ...] | None = None

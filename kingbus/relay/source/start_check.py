@@ -18,13 +18,8 @@ from kingbus.mysql.servers.errors import SourceLoginError
 from kingbus.relay.source.choice.candidates import CHECK_SECONDS_MAX, COMPARE_SECONDS_MAX, allows_start
 from kingbus.relay.source.choice.codes import SourceDecisionCode
 from kingbus.relay.source.choice.inputs import SourceDecisionContext
-from kingbus.relay.source.choice.inquiry import (
-    ServerExamination,
-    SourceExaminer,
-    SourceLoginParameters,
-    examine_until_server_ready,
-)
-from kingbus.relay.source.choice.records import SourceChoiceStore
+from kingbus.relay.source.choice.inquiry import ServerExamination, SourceExaminer, examine_until_server_ready
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 
 _log = log.get_logger("receiver")
 
@@ -63,9 +58,8 @@ class StartCheck:
     The leader runs `run` while the receiver is stopped. Await `refresh`, and then read `problem`.
     """
 
-    def __init__(self, *, inquiry: SourceExaminer, records: SourceChoiceStore) -> None:
-        self._inquiry = inquiry
-        self._records = records
+    def __init__(self, inquiry: SourceExaminer) -> None:
+        self._inquiry, self._records = inquiry, inquiry.records
         self._asked, self._done = trio.Event(), trio.Event()
         self._due_at = math.inf
         self._wait_until = -math.inf

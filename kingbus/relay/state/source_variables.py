@@ -2,7 +2,7 @@
 
 **The part by position** is what the relay received by binlog file and position, before it switched to GTID-based
 replication. That part of the binlog may contain transactions without GTIDs, so no GTID set shows whether a replica has
-them. The part ends with a GTID in a file in which every transaction has a GTID (see `relay.source.modes`). A replica that has
+them. The part ends with a GTID in a file in which every transaction has a GTID (see `source.modes`). A replica that has
 all GTIDs of the part has therefore read past the part, and only such a replica may use GTID auto-positioning. The
 part's GTID set is stored among the source's settings, which are also archived. Each connection to the source passes the
 set on to the next connection.

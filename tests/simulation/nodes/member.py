@@ -44,6 +44,7 @@ from kingbus.raft.types import ConfState, Entry, EntryType, Message
 from kingbus.relay.log.noting import EntryGroupSummaryBuilder
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.log.snapshots import RelaySnapshots
+from kingbus.relay.source.host import ReceiverHost
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.transport.transport import Transport
 from tests.simulation.nodes.clones import refuse_messages_of_clones
@@ -411,14 +412,16 @@ class Member:
 
     async def _serve(self, directory: DataDirectory, database: StateStore) -> None:
         receiver = BinlogReceiver(
-            node=self.node,
-            relay=self.relay.default,
-            identity=Identity(),
-            secret=lambda: None,
-            random=self._rng,
-            clock=partial(self.world.clocks.read, self.name),
-            connect=SourceDoor(self).connect,
-            batch_bytes=self.world.options.batch_bytes,
+            ReceiverHost(
+                node=self.node,
+                relay=self.relay.default,
+                identity=Identity(),
+                secret=lambda: None,
+                random=self._rng,
+                clock=partial(self.world.clocks.read, self.name),
+                connect=SourceDoor(self).connect,
+                batch_bytes=self.world.options.batch_bytes,
+            )
         )
         self.receiver = receiver
         async with trio.open_nursery() as nursery:

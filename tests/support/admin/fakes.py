@@ -48,9 +48,10 @@ from kingbus.relay.replicas.connections import ReplicaStatus
 from kingbus.relay.retention.purger import ReplicaPurgeForecast, UnknownBinlogFileError
 from kingbus.relay.source.choice.candidates import SourceCandidateChecker
 from kingbus.relay.source.choice.inputs import SourceDecisionContext
-from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParameters
+from kingbus.relay.source.choice.inquiry import SourceExaminer
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.choice.ranking import PromotionAssessment
-from kingbus.relay.source.choice.records import SourceChoiceStore
+from kingbus.relay.source.host import ReceiverHost
 from kingbus.relay.source.monitor.monitor import ReplicationConnectionState
 from kingbus.relay.source.reach.monitor import PROBE_RPC_METHOD as REACH_METHOD
 from kingbus.relay.source.spare import SpareSourceConnectionPool
@@ -387,23 +388,21 @@ class FakeReceiver:
         self.session = ReplicationConnectionState(failures=1)
         self.connects = True
         """Whether a session with a chosen source begins at once."""
-        self.records = SourceChoiceStore(
-            node=node, relay=node, lowest_version=lambda: node.state.highest_common_format_version(node.state.members)
-        )
         self.attached: set[str] = set()
-        self.inquiry = SourceExaminer(
+        host = ReceiverHost(
+            node=node,
             relay=node,
-            records=self.records,
+            lowest_version=lambda: node.state.highest_common_format_version(node.state.members),
             identity=FakeIdentity(),
             secret=lambda: secret,
             attached=lambda: self.attached,
             connect=self._connect,
         )
-        self.spare = SpareSourceConnectionPool(
-            relay=node, records=self.records, inquiry=self.inquiry, counts=ReceiverMetrics("")
-        )
+        self.inquiry = SourceExaminer(host)
+        self.records = self.inquiry.records
+        self.spare = SpareSourceConnectionPool(self.inquiry, ReceiverMetrics(""))
         self.candidates = self.comparison = FakeComparison(relay=node, inquiry=self.inquiry, records=self.records)
-        self.start_check = StartCheck(inquiry=self.inquiry, records=self.records)
+        self.start_check = StartCheck(self.inquiry)
         self.now = FakeReceiverStatus()
         self.refusal = ""
         self.checked: list[tuple[str, str]] = []

@@ -10,6 +10,7 @@ from kingbus.base.pb.command_pb2 import SourceConfig
 from kingbus.base.security.secrets import SOURCE_PASSWORD_CIPHER_CONTEXT, ClusterKeyring
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.relay.replicas.server.served_properties import ClusterServerIdentity
+from kingbus.relay.source.host import ReceiverHost
 from kingbus.relay.source.receiver import BinlogReceiver
 from tests.support.servers import REPLICATION_PASSWORD, REPLICATION_USER, MySQLServer
 from tests.support.solo_node import SoloNode
@@ -25,12 +26,14 @@ class Pull:
         self.node = SoloNode()
         self.key = ClusterKeyring.generate_random_key()
         self.receiver = BinlogReceiver(
-            node=self.node,
-            relay=self.node.relay,
-            identity=ClusterServerIdentity(1234, lambda: self.node.state),
-            secret=lambda: self.key,
-            changed=lambda: self.node.changed,
-            random=random.Random(1),
+            ReceiverHost(
+                node=self.node,
+                relay=self.node.relay,
+                identity=ClusterServerIdentity(1234, lambda: self.node.state),
+                secret=lambda: self.key,
+                changed=lambda: self.node.changed,
+                random=random.Random(1),
+            )
         )
 
     def config(self, *sources, tls="disabled", **changed):

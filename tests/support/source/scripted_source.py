@@ -21,8 +21,8 @@ from kingbus.relay.replicas.dump.request import DumpProgress, DumpRefusedError, 
 from kingbus.relay.replicas.server.binlog_server import BinlogServer
 from kingbus.relay.replicas.server.served_properties import ClusterServerIdentity
 from kingbus.relay.replicas.wire.streams import ReplicaStreamWriter
-from kingbus.relay.source.monitor.monitor import PollIntervals
-from kingbus.relay.source.receiver import BinlogReceiver, ReceiverTimings
+from kingbus.relay.source.host import PollIntervals, ReceiverHost, ReceiverTimings
+from kingbus.relay.source.receiver import BinlogReceiver
 from tests.support.events import BinlogFile, query
 from tests.support.replicas.served_properties import MemorySource
 from tests.support.solo_node import SoloNode
@@ -134,17 +134,19 @@ class Pull:
         self.key = ClusterKeyring.generate_random_key()
         self.identity = ClusterServerIdentity(1234, lambda: self.node.state)
         self.receiver = BinlogReceiver(
-            node=self.node,
-            relay=self.node.relay,
-            identity=self.identity,
-            secret=lambda: self.key,
-            is_full=is_full,
-            attached=attached,
-            attached_now=attached_now,
-            changed=lambda: self.node.changed,
-            random=random.Random(1),
-            timings=SHORT,
-            channel_name=channel_name,
+            ReceiverHost(
+                node=self.node,
+                relay=self.node.relay,
+                identity=self.identity,
+                secret=lambda: self.key,
+                is_full=is_full,
+                attached=attached,
+                attached_now=attached_now,
+                changed=lambda: self.node.changed,
+                random=random.Random(1),
+                timings=SHORT,
+                channel_name=channel_name,
+            )
         )
 
     def config(self, *addresses, password=PASSWORD, **changed):

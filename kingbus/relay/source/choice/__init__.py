@@ -9,6 +9,7 @@
 | `columns`, `recent_tables` | whether two servers log a table with columns that connectors decode alike |
 | `place/` | where a relay without GTIDs goes on at a new server |
 | `history` | the record of a history that differs, and its remedies |
+| `logins` | connections with the relay's account, within its limits |
 | `inquiry`, `proof` | ask a server until there is a decision; compare transactions |
 | `dumps`, `transactions` | read a server's binary log; the transactions of a batch, as arrays |
 | `samples`, `probe` | transactions from the relay's log, and from a server's |

@@ -31,12 +31,8 @@ from kingbus.relay.source.choice.decision import SourceDecision
 from kingbus.relay.source.choice.differences import find_missing_gtids
 from kingbus.relay.source.choice.flavors import create_server_gtid_comparer
 from kingbus.relay.source.choice.inputs import SourceDecisionContext
-from kingbus.relay.source.choice.inquiry import (
-    ServerExamination,
-    SourceExaminer,
-    SourceLoginParameters,
-    examine_until_server_ready,
-)
+from kingbus.relay.source.choice.inquiry import ServerExamination, SourceExaminer, examine_until_server_ready
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.choice.own_reader import BRIEF_READ_SECONDS
 from kingbus.relay.source.choice.ranking import PromotionAssessment, PromotionVerdict, rank_for_failover
 from kingbus.relay.source.choice.records import SourceChoiceStore

@@ -5,7 +5,7 @@ while there are none. The dump stays connected, and its first new event lifts th
 """
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -23,10 +23,8 @@ from kingbus.mysql.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.servers.connection import SourceConnection
 from kingbus.mysql.servers.errors import SourceBusyError, SourceRefusedError, SourceUnreachableError
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE, SourcePollResult
-from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.dumps import has_binlog_position
-from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParameters
-from kingbus.relay.source.choice.records import SourceChoiceStore
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.disk.rule import (
     DISK_HANG_SECONDS,
     DOUBT_SECONDS,
@@ -40,7 +38,7 @@ from kingbus.relay.source.disk.rule import (
     measure_growth,
     seconds_allowed,
 )
-from kingbus.relay.source.monitor.monitor import ReplicationConnectionState, SourceMonitor
+from kingbus.relay.source.monitor.monitor import SourceMonitor
 from kingbus.relay.source.polling import LIGHT_POLL_SECONDS, POLL_SECONDS
 from kingbus.relay.state.choice import copy_with_next_revision, select_gtids_written_by
 from kingbus.relay.state.promotion import get_unfinished_promotion
@@ -87,19 +85,15 @@ class _Watched:
         return self.verdict is DiskVerdict.UNKNOWN or is_late
 
 
-@dataclass(eq=False, kw_only=True)
 class SourceDiskWatch:
     """Keeps the verdict on the source's disk. The leader runs `run`."""
 
-    relay: ChannelBinlogReader
-    records: SourceChoiceStore
-    inquiry: SourceExaminer
-    monitor: SourceMonitor
-    link: Callable[[], ReplicationConnectionState]
-    _now: _Watched = field(default_factory=_Watched, init=False)
-    _replaced: str = field(default="", init=False)
-    _judging: trio.CancelScope | None = field(default=None, init=False)
-    _refused_until: float = field(default=0.0, init=False)
+    def __init__(self, monitor: SourceMonitor) -> None:
+        self.monitor, self.inquiry, self.relay = monitor, monitor.inquiry, monitor.relay
+        self._now = _Watched()
+        self._replaced = ""
+        self._judging: trio.CancelScope | None = None
+        self._refused_until = 0.0
 
     @property
     def hung_source(self) -> str:
@@ -117,7 +111,7 @@ class SourceDiskWatch:
         now, address = self._now, self._address()
         if not address or address != now.address:
             return
-        is_blocked = trio.current_time() >= now.blocked_at + DOUBT_SECONDS and self.link().is_running
+        is_blocked = trio.current_time() >= now.blocked_at + DOUBT_SECONDS and self.monitor.link().is_running
         if self.hung_source == address:
             yield Problem(
                 code=ProblemCode.COMMITS_WAIT,
@@ -208,7 +202,9 @@ class SourceDiskWatch:
         # MariaDB also names a transaction that is committed, and that the relay has merely not fetched.
         committed, (file, size) = poll.disk and poll.disk.committed_until, self._log_end()
         is_behind = committed and (committed[0] != file or committed[1] > size)
-        if (poll.semi_sync and poll.semi_sync.waiting) or (is_behind and not self.link().has_recent_idle_heartbeat):
+        if (poll.semi_sync and poll.semi_sync.waiting) or (
+            is_behind and not self.monitor.link().has_recent_idle_heartbeat
+        ):
             return GtidSet()
         return select_gtids_written_by(state.source.source_uuid, poll.logging).subtract(state.executed)
 
@@ -225,7 +221,7 @@ class SourceDiskWatch:
         choice = self.relay.state.choice
         if choice is not None and get_unfinished_promotion(choice) is None:
             with trio.move_on_after(DISK_HANG_SECONDS), suppress(KingbusError):
-                await self.records.store_source_choice(copy_with_next_revision(choice))
+                await self.inquiry.records.store_source_choice(copy_with_next_revision(choice))
 
     async def _judge(self, now: _Watched, scope: trio.CancelScope) -> None:
         """Follow one wait for the disk. Any progress cancels `scope`."""
@@ -238,7 +234,7 @@ class SourceDiskWatch:
                 is_stuck = now.waits.innodb_seconds >= DISK_HANG_SECONDS
                 is_excused = not is_stuck and await self._is_binlog_idle()
                 last = await self._measure(_RECHECK_SECONDS if first is Unmeasured.BLOCKED else _FIRST_DUMP_SECONDS)
-                has_sent_all = self.link().has_recent_idle_heartbeat
+                has_sent_all = self.monitor.link().has_recent_idle_heartbeat
                 verdict = judge_growth(first, last, is_innodb_stuck=is_stuck, has_sent_all=has_sent_all)
                 if is_excused or verdict is DiskVerdict.WORKS:
                     now.waits.restart()
@@ -307,7 +303,7 @@ class SourceDiskWatch:
 
     def _note_blocked(self) -> None:
         now = self._now
-        if not (self.link().is_running and self._is_overdue()):
+        if not (self.monitor.link().is_running and self._is_overdue()):
             return
         if now.log_end != self._log_end():
             now.waits.restart()
@@ -316,7 +312,7 @@ class SourceDiskWatch:
         now.blocked_at = min(now.blocked_at, trio.current_time())
 
     def _is_overdue(self) -> bool:
-        now, config, link = self._now, self.relay.state.source_config, self.link()
+        now, config, link = self._now, self.relay.state.source_config, self.monitor.link()
         is_hopeless = link.has_fatal_error or link.is_login_or_privilege_refused
         patience = _POLL_OVERDUE_SECONDS if link.is_running else _SESSION_OVERDUE_SECONDS
         if self.monitor.get_address_monitor(now.address).is_polled_lightly:

@@ -19,11 +19,10 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import ReceiverSession, SourceConfig
 from kingbus.mysql.servers.group import GROUP_ROLE_PRIMARY, GROUP_ROLE_SECONDARY, ReplicationGroup
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE
-from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.candidates import CHECK_SECONDS_MAX
 from kingbus.relay.source.choice.inputs import SourceDecisionContext
-from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParameters
-from kingbus.relay.source.choice.records import SourceChoiceStore
+from kingbus.relay.source.choice.inquiry import SourceExaminer
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 
 GROUP_ROLE_VARIABLE_NAME: Final = "replication_group_choice"
 """The name of a pseudo-variable, stored among the source's variables in the Raft log, that says whether the relay
@@ -112,10 +111,8 @@ class GroupRoleFollower:
     secondary, when the current member lacks that role.
     """
 
-    def __init__(self, *, relay: ChannelBinlogReader, inquiry: SourceExaminer, records: SourceChoiceStore) -> None:
-        self._relay = relay
-        self._inquiry = inquiry
-        self._records = records
+    def __init__(self, inquiry: SourceExaminer) -> None:
+        self._inquiry, self._relay, self._records = inquiry, inquiry.relay, inquiry.records
         self._tries_at = 0.0
         # Whether the relay has tried to switch to another Group Replication member since its source last had the wanted
         # role (primary or secondary).

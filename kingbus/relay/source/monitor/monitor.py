@@ -21,15 +21,14 @@ from kingbus.base.texts import format_promotion_command, format_source_rejoin_co
 from kingbus.mysql.servers.errors import SourceRefusedError
 from kingbus.mysql.servers.group import candidate_source_addresses, list_stored_group_members
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE, SourceInfo, replica_keyword
-from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.codes import SourceDecisionCode
 from kingbus.relay.source.choice.decision import SourceDecision
 from kingbus.relay.source.choice.differences import find_recorded_harmless_gtids
 from kingbus.relay.source.choice.flavors import create_server_gtid_comparer
 from kingbus.relay.source.choice.flavors.server_sets import filter_gtids_originating_on_server
 from kingbus.relay.source.choice.inputs import OldSourceReport, SourceDecisionContext, SourceHealth
-from kingbus.relay.source.choice.inquiry import ServerExamination, SourceExaminer, SourceLoginParameters
-from kingbus.relay.source.choice.records import SourceChoiceStore
+from kingbus.relay.source.choice.inquiry import ServerExamination, SourceExaminer
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.choice.rules.case import (
     is_source_awaiting_promotion,
     looks_like_primary,
@@ -45,29 +44,6 @@ _log = log.get_logger("receiver")
 
 UNANSWERED_CONNECT_ATTEMPTS_MAX: Final = 3
 """The number of unanswered connection attempts in a row after which the source counts as lost."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PollIntervals:
-    """The intervals and time limits, in seconds, for polling the source and the other database servers. Tests set
-    shorter values.
-    """
-
-    source: float = 10.0
-    """The pause between polls of the source's address while it is healthy."""
-    unchanged_source_seconds: float = 600.0
-    """For how long a source that is polled lightly is not examined anew, while its logins show no change."""
-    other_servers_seconds: float = 3.0
-    unhealthy_source_seconds: float = 0.5
-    refused: float = 60.0
-    """The pause before a database server is polled again after it has refused the relay's login. It is long because
-    repeated refusals may lock the account.
-    """
-    doubtful_after_seconds: float = 3.0
-    """The seconds without data from the source after which its health counts as doubtful.
-    Replication also counts as stalled if nothing arrives for this long while another server has more transactions.
-    """
-    lost: float = 10.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -101,22 +77,21 @@ class SourceMonitor:
     promotions. The leader runs `run` while replication is started.
 
     `link` returns the state of the replication connection. `changed` is called when the relay has selected another
-    source. While `is_full` reports that the relay's disk quota is used up, a lack of new events is not blamed on
-    any server.
+    source. While the relay's disk quota is used up, a lack of new events is not blamed on any server.
     """
 
-    relay: ChannelBinlogReader
     inquiry: SourceExaminer
-    records: SourceChoiceStore
     link: Callable[[], ReplicationConnectionState]
-    is_full: Callable[[], bool]
     changed: Callable[[], None]
-    pace: PollIntervals
     _woken: BroadcastNotification = field(default_factory=BroadcastNotification, init=False)
     _config: SourceConfig | None = field(default=None, init=False)
     _monitors: dict[str, ServerAddressPollState] = field(default_factory=dict, init=False)
     _examined: tuple[float, ReceiverSession | None] | None = field(default=None, init=False)
     """When the source was last examined, and its stored settings then. None if something has happened since."""
+
+    def __post_init__(self) -> None:
+        self.relay, self.records = self.inquiry.relay, self.inquiry.records
+        self.pace = self.inquiry.host.timings.poll_intervals
 
     def get_address_monitor(self, address: str) -> ServerAddressPollState:
         """Return the `ServerAddressPollState` that holds the login and poll results for one database server's address,
@@ -319,7 +294,7 @@ class SourceMonitor:
 
     def _is_poll_due(self, config: SourceConfig, choice: SourceChoice, address: str) -> bool:
         is_working = self.assess_source_health(config) == "working"
-        if self.is_full():
+        if self.inquiry.host.is_full():
             return False
         chosen, monitor = (self.get_address_monitor(choice.address), self.get_address_monitor(address))
         is_early = trio.current_time() < monitor.login_retry_state.next_retry_time

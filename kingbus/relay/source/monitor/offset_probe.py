@@ -16,8 +16,8 @@ from kingbus.mysql.servers.connection import SourceConnection
 from kingbus.mysql.servers.errors import ServerRefusedError
 from kingbus.mysql.servers.server_info import SourceInfo
 from kingbus.mysql.servers.wire.commands import by_position
-from kingbus.relay.log.channel_log import ChannelBinlogReader
-from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParameters
+from kingbus.relay.source.choice.inquiry import SourceExaminer
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 
 PROBE_SECONDS_MAX: Final = 25.0
 """Below the 30 seconds for which connectors wait for their first event. A second try goes on where the first ended."""
@@ -30,9 +30,8 @@ _log = log.get_logger("receiver")
 class OffsetProbe:
     """Reads the source's files for one channel of this node, with one connection at a time."""
 
-    def __init__(self, relay: ChannelBinlogReader, inquiry: SourceExaminer) -> None:
-        self._relay = relay
-        self._inquiry = inquiry
+    def __init__(self, inquiry: SourceExaminer) -> None:
+        self._inquiry, self._relay = inquiry, inquiry.relay
         self._lock = trio.Lock()
         self._files: dict[tuple[int, str], ScannedFile] = {}
 

@@ -10,11 +10,10 @@ from typing import Literal, TypeAlias
 
 from kingbus.mysql.servers.connection import SourceConnection
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE
-from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.differences import find_missing_gtids
 from kingbus.relay.source.choice.history import DivergenceKind, get_divergence_kind
-from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParameters
-from kingbus.relay.source.choice.records import SourceChoiceStore
+from kingbus.relay.source.choice.inquiry import SourceExaminer
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.state.processes import has_file_written_since
 
 UnverifiedHistoryReason: TypeAlias = Literal["restarted", "stranger", "lacking", "unfit-stranger"]
@@ -40,10 +39,8 @@ class SourceRestartDetector:
     last compared its transactions. It works on every node, not only on the leader.
     """
 
-    def __init__(self, *, relay: ChannelBinlogReader, records: SourceChoiceStore, inquiry: SourceExaminer) -> None:
-        self._relay = relay
-        self._records = records
-        self._inquiry = inquiry
+    def __init__(self, inquiry: SourceExaminer) -> None:
+        self._inquiry, self._relay, self._records = inquiry, inquiry.relay, inquiry.records
 
     async def identify_server_process(
         self, login: SourceLoginParameters, connection: SourceConnection

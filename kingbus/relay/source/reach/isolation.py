@@ -14,7 +14,8 @@ from kingbus.base.delay import own_delay
 from kingbus.base.errors import KingbusError
 from kingbus.mysql.servers.errors import SourceUnreachableError
 from kingbus.mysql.servers.wire.driver import LoginProgress
-from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParameters
+from kingbus.relay.source.choice.inquiry import SourceExaminer
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.reach.probe import PROBE_LOGIN_TIMEOUT_SECONDS
 
 ISOLATION_SECONDS_MIN: Final = 6.0

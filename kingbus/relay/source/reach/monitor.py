@@ -22,7 +22,7 @@ from kingbus.cluster.node.fitness import SourceAccessLevel
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
 from kingbus.relay.log.channel_log import ChannelBinlogReader
-from kingbus.relay.source.choice.inquiry import SourceLoginParameters
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.monitor.restarts import SourceRestartDetector, UnverifiedHistoryReason
 from kingbus.relay.source.reach.contact import SourceContact
 from kingbus.relay.source.reach.isolation import ConnectionTest, describe_isolation
@@ -174,7 +174,7 @@ class SourceReachabilityMonitor:
         self._node = node
         self._relay = relay
         self._receiver = receiver
-        self._restarts = SourceRestartDetector(relay=relay, records=receiver.records, inquiry=receiver.inquiry)
+        self._restarts = SourceRestartDetector(receiver.inquiry)
         self._ask_member = ask_member
         self.outages = LeaderlessPeriodTracker(lambda: bool(node.leader_id), lambda: node.leadership.term)
         self._led_source = 0, ""

@@ -21,7 +21,7 @@ from kingbus.mysql.servers.errors import (
     SourceUnreachableError,
 )
 from kingbus.mysql.servers.wire.driver import LoginProgress
-from kingbus.relay.source.choice.inquiry import SourceLoginParameters
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.monitor.restarts import ServerProcessIdentity, SourceRestartDetector, UnverifiedHistoryReason
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.state.promotion import PROMOTION_SOURCE_SWITCHED

@@ -18,15 +18,13 @@ from kingbus.base import metrics
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import Command
 from kingbus.base.problems import DISK_RESERVE_FULL_TEXT
-from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.errors import ReplicationStreamEndedError, SourceStreamError
 from kingbus.mysql.binlog.fast_path_parser import FAST_PATH_INPUT_BYTES_MAX, FastPathBatch
 from kingbus.mysql.binlog.ingest import BinlogStreamParser
 from kingbus.mysql.binlog.semi_sync import ACK_REQUEST_PREFIX, SemiSyncHeaderStripper
 from kingbus.mysql.servers.connection import SourceConnection
 from kingbus.mysql.servers.errors import SourceUnreachableError
-from kingbus.relay.log.channel_log import ChannelBinlogReader
-from kingbus.relay.retention.gate import ReceiverGate
+from kingbus.relay.source.host import ReceiverHost
 from kingbus.relay.source.stream.acknowledger import SemiSyncAckSender
 from kingbus.relay.source.stream.batch_delay import BACKLOG_BURST_BYTES_MIN, EventBatchTimer
 from kingbus.relay.source.stream.column_watch import ColumnWatch
@@ -77,26 +75,19 @@ class BinlogDumpReader:
         self,
         connection: SourceConnection,
         stream: BinlogStreamParser,
+        host: ReceiverHost,
         *,
-        node: RaftDriver,
-        relay: ChannelBinlogReader,
         session: int,
         semi_sync: bool,
-        is_full: Callable[[], bool],
-        full_wait_seconds: float,
         going_on: Callable[[], None],
         counts: metrics.ReceiverMetrics,
-        batch_interval: float = 0.0,
-        gate: ReceiverGate | None = None,
         columns: ColumnWatch | None = None,
     ) -> None:
         """Prepare to read a binlog dump from `connection`. With `semi_sync`, also set up the acknowledgements to the
         source.
 
-        `is_full` returns whether the reserved disk space (`reserve-data-size`) is full, and `full_wait_seconds` is how
-        long to wait for space then. `going_on` is called whenever events arrive. `counts` are the replication metrics.
-        `batch_interval` is the minimum time between Raft entries; see `batch_delay`. `gate` holds batches back for
-        readers of the log. `columns` sees each batch before it is proposed.
+        `going_on` is called whenever events arrive. `counts` are the replication metrics. `columns` sees each batch
+        before it is proposed.
         """
         self._metrics = counts
         self.stream = stream
@@ -114,21 +105,21 @@ class BinlogDumpReader:
         self.proposed = 0
         """The number of batches of binlog events that this session has proposed to the Raft log."""
         self._connection = connection
-        self._node = node
-        self._gathering = EventBatchTimer(batch_interval)
+        self._node = host.node
+        self._gathering = EventBatchTimer(host.batch_interval)
         self._semi_sync: SemiSyncHeaderStripper | None = None
         self._inlet: BinlogStreamParser | SemiSyncHeaderStripper = stream
-        self._is_full = is_full
-        self._gate = gate or ReceiverGate()
+        self._is_full = host.is_full
+        self._gate = host.gate
         self._columns = columns
-        self._full_wait_seconds = full_wait_seconds
+        self._full_wait_seconds = host.timings.disk_full_wait_seconds
         self._going_on = going_on
         if semi_sync:
             # Always pass the stream through the semi-sync parser when semi-sync is configured, because only the packets
             # themselves show whether the source adds semi-sync headers.
             self._inlet = self._semi_sync = inlet = SemiSyncHeaderStripper(stream)
-            self.acknowledger = SemiSyncAckSender(connection, relay, inlet, stream, session=session, counts=counts)
-        self._pipeline = BatchProposalPipeline(node, relay, session, self.acknowledger)
+            self.acknowledger = SemiSyncAckSender(connection, host.relay, inlet, stream, session=session, counts=counts)
+        self._pipeline = BatchProposalPipeline(host.node, host.relay, session, self.acknowledger)
         self._room = memoryview(bytearray(FAST_PATH_INPUT_BYTES_MAX))
         # The bytes that the fast path for small transactions has read from the source, but has not yet proposed to the
         # Raft log.

@@ -35,6 +35,7 @@ from kingbus.raft.types import (
     Snapshot,
 )
 from kingbus.relay.replicas.server.served_properties import ClusterServerIdentity
+from kingbus.relay.source.host import ReceiverHost
 from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.state.relay_state import RelayState
 from kingbus.transport.queues import coalesce
@@ -591,12 +592,14 @@ async def test_rule_12_only_the_leader_pulls_binlogs_from_the_source(nursery):
     """
     node = SoloNode()
     receiver = BinlogReceiver(
-        node=node,
-        relay=node.relay,
-        identity=ClusterServerIdentity(1234, lambda: node.state),
-        secret=lambda: None,
-        changed=lambda: node.changed,
-        random=random.Random(1),
+        ReceiverHost(
+            node=node,
+            relay=node.relay,
+            identity=ClusterServerIdentity(1234, lambda: node.state),
+            secret=lambda: None,
+            changed=lambda: node.changed,
+            random=random.Random(1),
+        )
     )
     node.configure(SourceConfig(started=True, addresses=["127.0.0.1:1"], user="u", mode="gtid"))
     nursery.start_soon(receiver.run)

@@ -27,7 +27,7 @@ async def test_semi_sync_safety_changes_are_written_to_raft(autojump_clock):
     state, receiver = pair.shared.state, pair.n1.receiver
     await receiver.records.store_source_choice(SourceChoice(address="a:1"))
     facts = ReplicationSessionSnapshot(address="a:1")
-    keeper = CommitSafetyRecorder(receiver.records, CONFIG, facts=lambda: facts, clock=lambda: 0, is_on=True)
+    keeper = CommitSafetyRecorder(receiver.records, CONFIG, is_on=True)
 
     def logged():
         return "safe" if state.choice.is_safe else "unsafe" if state.choice.unsafe else ""
@@ -56,7 +56,7 @@ async def test_semi_sync_safety_changes_are_written_to_raft(autojump_clock):
             recent_source_polls=polls,
             dump_progress=DumpProgress(seconds_since_idle_heartbeat=quiet, acknowledged_position=USED),
         )
-        await keeper.record_latest_poll()
+        await keeper.record_latest_poll(facts, 0)
         found.append(logged())
     assert found == [wanted for _, _, wanted in story]
     assert state.choice.number == 8

@@ -17,6 +17,7 @@ from kingbus.mysql.binlog.event_types import EventType
 from kingbus.mysql.binlog.semi_sync import build_ack_packet
 from kingbus.mysql.servers.connection import SourceConnection
 from kingbus.mysql.servers.errors import SourceUnreachableError
+from kingbus.relay.source.host import ReceiverHost
 from kingbus.relay.source.stream.dated_stream import TimestampedIngestStream
 from kingbus.relay.source.stream.pipeline import ReplicationSessionEndedError
 from kingbus.relay.source.stream.pump import (
@@ -69,15 +70,18 @@ class Session:
         self.pump = BinlogDumpReader(
             connection,
             stream,
-            node=self.node,
-            relay=self.node.relay,
+            ReceiverHost(
+                node=self.node,
+                relay=self.node.relay,
+                identity=None,
+                secret=lambda: None,
+                is_full=lambda: self.is_full,
+                batch_interval=INTERVAL,
+            ),
             session=self.node.state.session,
             semi_sync=True,
-            is_full=lambda: self.is_full,
-            full_wait_seconds=5,
             going_on=lambda: None,
             counts=metrics.ReceiverMetrics(),
-            batch_interval=INTERVAL,
         )
 
     def begin_session(self) -> None:

@@ -27,8 +27,8 @@ from kingbus.relay.replicas.dump.request import DumpRefusedError, DumpRequest
 from kingbus.relay.source import polling as source_watch
 from kingbus.relay.source.choice import candidates
 from kingbus.relay.source.choice.candidates import SourceCheckError
-from kingbus.relay.source.choice.inquiry import SourceLoginParameters
-from kingbus.relay.source.receiver import ReceiverTimings
+from kingbus.relay.source.choice.logins import SourceLoginParameters
+from kingbus.relay.source.host import ReceiverTimings
 from kingbus.relay.sql.status_values import compute_status_variables
 from kingbus.relay.sql.system_variables import SYSTEM_VARIABLE_DEFINITIONS
 from kingbus.relay.state.command import encode_command

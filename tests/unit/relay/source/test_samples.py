@@ -8,7 +8,7 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.protocol.packet import frame_payload_as_packets
 from kingbus.mysql.servers.errors import SourceRefusedError, SourceUnreachableError
 from kingbus.relay.replicas.dump.request import DumpRefusedError
-from kingbus.relay.source.choice import inquiry
+from kingbus.relay.source.choice import inquiry, logins
 from kingbus.relay.source.choice.dumps import Dump
 from kingbus.relay.source.choice.inputs import SourceDecisionContext
 from kingbus.relay.source.choice.probe import FetchedTransaction, read_fetched_transaction
@@ -133,6 +133,7 @@ async def test_source_that_refuses_the_divergence_check_needs_the_accept_unprove
 
 async def test_history_comparison_rejects_a_different_server_uuid_at_the_source_address(monkeypatch) -> None:
     monkeypatch.setattr(inquiry, "REACH_TRIES", 2)
+    monkeypatch.setattr(logins, "REACH_TRIES", 2)
 
     def instead() -> bool:
         source.properties.server_uuid = OTHER

@@ -14,7 +14,8 @@ from kingbus.mysql.servers.questions import SourceQueries
 from kingbus.relay.source.choice import candidates
 from kingbus.relay.source.choice.candidates import SourceCheckError
 from kingbus.relay.source.choice.inputs import SourceDecisionContext
-from kingbus.relay.source.choice.inquiry import SourceExaminer, SourceLoginParameters
+from kingbus.relay.source.choice.inquiry import SourceExaminer
+from kingbus.relay.source.choice.logins import SourceLoginParameters
 from tests.support.source.scripted_source import PASSWORD, Pull
 
 ADDRESS = "db:3306"
