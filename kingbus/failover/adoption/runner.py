@@ -377,7 +377,9 @@ class InstanceAddRun:
             yield
         except _SourceTablesMissingError:
             if self._fetch_instance_record().identity:
-                self._update_instance_record({"address": self._address, "is_wiped": True})
+                self._member.api.put_instances(
+                    {"address": self._address, "is_wiped": True}, channel=self._options.channel
+                )
             raise
 
     def _switch_semi_sync_off(self, facts: DatabaseServerFacts, undo: ExitStack) -> None:
@@ -537,18 +539,14 @@ class InstanceAddRun:
 
     def _record_server_as_replica(self, facts: DatabaseServerFacts, tls: Mapping[str, str]) -> None:
         roles.forget_replaced_server(self._member, self._options.channel, self._address, facts.uuid)
-        self._update_instance_record(
-            {
-                "address": self._address,
-                "identity": facts.uuid,
-                "role": "replica",
-                "started": facts.started,
-                "tls": dict(tls),
-                "may_promote": self._wish.is_failover_candidate,
-            }
-        )
-
-    def _update_instance_record(self, edit: EditInstance) -> None:
+        edit: EditInstance = {
+            "address": self._address,
+            "identity": facts.uuid,
+            "role": "replica",
+            "started": facts.started,
+            "tls": dict(tls),
+            "may_promote": self._wish.is_failover_candidate,
+        }
         self._member.api.put_instances(edit, channel=self._options.channel)
 
     def _make_irreversible_changes(self, before: DatabaseServerFacts, planned: AttachPlan) -> None:

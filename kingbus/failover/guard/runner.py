@@ -438,9 +438,6 @@ class Guard:
             text += f". Otherwise promote by hand, which gives up any commits that the relay lacks: `{command}`"
         return text
 
-    def _count_unwatched_seconds(self, view: GuardViewData) -> int:
-        return self._testimony.evidence_for_source(view["source"]).count_unwatched_seconds(time.time())
-
     def _format_promotion_command(self) -> str:
         """Return the command that promotes the best candidate by hand, or "" if none is fit."""
         judged = self._assess_promotion_candidates(self._view) if self._view else []
@@ -633,7 +630,8 @@ class Guard:
         if self._view is not None:
             candidate, obstacle = self._find_failover_target_or_obstacle(self._view)
             if obstacle and obstacle.kind is FailoverObstacleKind.SAFETY_UNKNOWN:
-                obstacle = replace(obstacle, seconds=self._count_unwatched_seconds(self._view))
+                known = self._testimony.evidence_for_source(self._view["source"])
+                obstacle = replace(obstacle, seconds=known.count_unwatched_seconds(time.time()))
             body |= {"source": self._view["source"], "candidate": candidate}
             body["obstacle"] = escape_and_truncate(obstacle.text, 3000) if obstacle else ""
             if not self._said.get("relay"):
@@ -719,9 +717,9 @@ class Guard:
         if not is_begun:
             self._report_if_changed("loss", f"{lost}; promoting {address}")
         options = self._options.promotion_options
-        options = replace(options, failover_request=replace(options.failover_request, candidate_address=address))
         options = replace(
             options,
+            failover_request=replace(options.failover_request, candidate_address=address),
             stall_limit=partial(self._stall_limit, address, view),
             before_switch=partial(self._require_safe_commits, view["source"], address),
             former_source=self._reviewer.seen,

@@ -4,12 +4,12 @@ The cluster's record of the promotion is authoritative: once it says `calling-of
 the replica. That record also holds the old source's earlier settings, so any command can call off the promotion, not
 only the command that began it.
 
-`FailedPromotion` calls off a promotion that has failed in this process, and tells the operator what is left.
+`CallOff.run_after_failure` calls off a promotion that has failed in this process, and tells the operator what is left.
 """
 
 from collections.abc import Callable, Sequence
 from contextlib import closing, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import Final
 
@@ -20,7 +20,6 @@ from kingbus.failover.channel.change import stop_started_threads
 from kingbus.failover.channel.locks import PROMOTION_LOCK_NAME, disconnect, find_lock_holder
 from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.promotion import notes
-from kingbus.failover.promotion.observations import PromotionObservations
 from kingbus.failover.shared import statements
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.next_source import FailoverRequest
@@ -36,6 +35,7 @@ from kingbus.failover.shared.observations import (
 )
 from kingbus.failover.shared.relay import PromotionRelayClient, parse_promotion_record
 from kingbus.mysql.servers.errors import ServerConnectionLostError, ServerError
+from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.semi_sync import ENABLE_SEMI_SYNC_COMMAND
@@ -85,9 +85,7 @@ def call_off(
         if only_if_abandoned and record.state == PROMOTION_BEGUN and _may_promotion_still_be_running(candidate, relay):
             raise ConcurrentPromotionError(f"another command or guard may be promoting {record.candidate} right now")
         record = relay.record_promotion_state(record, PROMOTION_CALLING_OFF)
-        notes = _CallOff(
-            relay=relay, account=account, report=report, record=record, state=relay.state(), is_urgent=is_urgent
-        ).restore_servers()
+        notes = CallOff(relay, account, report, record, relay.state(), is_urgent).restore_servers()
     report(f"the promotion of {record.candidate} is called off, and the old source stays in place")
     return notes
 
@@ -103,7 +101,21 @@ def _may_promotion_still_be_running(candidate: AdminServerConnection, relay: Pro
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _CallOff:
+class FailedRun:
+    """What a run knows beyond the cluster's record, so that it can go back even while the cluster is down."""
+
+    candidate: DatabaseServerFacts
+    may_be_changed: bool
+    """Whether a request to switch the relay may have taken effect."""
+    has_changed: bool
+    has_upstreams: bool
+    links_before: Sequence[ReplicaStatus]
+    undo: list[str]
+    temporary_user: str
+
+
+@dataclass(frozen=True, slots=True)
+class CallOff:
     """The call-off of the promotion `record`, by the relay's `state`."""
 
     relay: PromotionRelayClient
@@ -115,6 +127,49 @@ class _CallOff:
     """Whether no server takes writes until another promotion begins."""
     is_recorded: bool = True
     """Whether the cluster knows of the call-off. Only then is it told of reopened servers, and of the end."""
+
+    def run_after_failure(self, run: FailedRun) -> list[str]:
+        """Restore the servers' settings unless it is too late, and return notes on their state."""
+        record, call_off = self.record, f"`{self.account.command('call-off')}`"
+        # Decide whether the promotion can still be called off. That is possible before the relay has switched to the
+        # new source, and even afterwards while that server still replicates from its own primary.
+        is_open = record.state == PROMOTION_BEGUN and (not run.may_be_changed or run.has_upstreams)
+        is_recorded = False
+        try:
+            if record.id:
+                record, is_recorded = (self.relay.begin_call_off(record), True)
+        except AdminApiError as error:
+            is_open = (
+                self._was_promotion_called_off_elsewhere(record) if error.status == HTTPStatus.CONFLICT else is_open
+            )
+        if not (is_open or is_recorded):
+            if not run.may_be_changed:
+                return []  # There is nothing to undo, because another server has become the source.
+            changed = f"the relay {'has' if run.has_changed else 'may have'} changed"
+            ways = "keep the old source read-only, and repeat this or promote another server"
+            return [f"{changed} to {record.candidate}: {ways}"]
+
+        try:
+            found = replace(self, record=record, is_recorded=is_recorded).restore_servers(run.links_before)
+        except ConcurrentPromotionError as error:
+            return [f"{error}: kingbus source status"]
+        except KingbusError as error:
+            return [f"{error}; the old source may still be read-only. To restore it, run {call_off}"]
+        found.append(f"the promotion is called off; the relay's source is {self.state.source}, as before")
+        if record.id and not is_recorded:
+            found.append(f"if `kingbus status` still shows the promotion as unfinished, run {call_off}")
+        return found + notes.candidate_cleanup_notes(run.candidate, run.undo, run.temporary_user)
+
+    def _was_promotion_called_off_elsewhere(self, record: PromotionRecord) -> bool:
+        """Return whether the cluster shows that another command has called off this promotion, and the relay still has
+        its old source. Return False if the cluster cannot be asked.
+        """
+        with suppress(KingbusError):
+            relay = self.relay.state()
+            last = relay.promotion
+            is_over = last is not None and (last.id, last.state) == (record.id, PROMOTION_CALLED_OFF)
+            return is_over and relay.source == record.replaces
+        return False
 
     def restore_servers(self, links_before: Sequence[ReplicaStatus] = ()) -> list[str]:
         """After a called-off promotion, restore the old source's and the replica's earlier settings.
@@ -242,70 +297,3 @@ def _take_call_off_lock_at_once(candidate: AdminServerConnection) -> None:
         raise ConcurrentPromotionError(f"another command or guard is calling the promotion off at {candidate.address}")
     if not candidate.acquire_named_lock(_CALL_OFF_LOCK_NAME, seconds=1):
         raise ServerError(f"an earlier call-off hangs at {candidate.address}")
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FailedPromotion:
-    """What a run knows beyond the cluster's record, so that it can go back even while the cluster is down."""
-
-    relay: PromotionRelayClient
-    account: OperatorAccount
-    report: Callable[[str], None]
-    may_be_changed: bool
-    """Whether a request to switch the relay may have taken effect."""
-    has_changed: bool
-    has_upstreams: bool
-    links_before: Sequence[ReplicaStatus]
-    undo: list[str]
-    temporary_user: str
-
-    def call_off(self, record: PromotionRecord, observed: PromotionObservations) -> list[str]:
-        """Restore the servers' settings unless it is too late, and return notes on their state."""
-        call_off = f"`{self.account.command('call-off')}`"
-        # Decide whether the promotion can still be called off. That is possible before the relay has switched to the
-        # new source, and even afterwards while that server still replicates from its own primary.
-        is_open = record.state == PROMOTION_BEGUN and (not self.may_be_changed or self.has_upstreams)
-        is_recorded = False
-        try:
-            if record.id:
-                record, is_recorded = (self.relay.begin_call_off(record), True)
-        except AdminApiError as error:
-            is_open = (
-                self._was_promotion_called_off_elsewhere(record) if error.status == HTTPStatus.CONFLICT else is_open
-            )
-        if not (is_open or is_recorded):
-            if not self.may_be_changed:
-                return []  # There is nothing to undo, because another server has become the source.
-            changed = f"the relay {'has' if self.has_changed else 'may have'} changed"
-            ways = "keep the old source read-only, and repeat this or promote another server"
-            return [f"{changed} to {record.candidate}: {ways}"]
-
-        try:
-            found = _CallOff(
-                relay=self.relay,
-                account=self.account,
-                report=self.report,
-                record=record,
-                state=observed.relay,
-                is_urgent=observed.by_guard,
-                is_recorded=is_recorded,
-            ).restore_servers(self.links_before)
-        except ConcurrentPromotionError as error:
-            return [f"{error}: kingbus source status"]
-        except KingbusError as error:
-            return [f"{error}; the old source may still be read-only. To restore it, run {call_off}"]
-        found.append(f"the promotion is called off; the relay's source is {observed.relay.source}, as before")
-        if record.id and not is_recorded:
-            found.append(f"if `kingbus status` still shows the promotion as unfinished, run {call_off}")
-        return found + notes.candidate_cleanup_notes(observed.new, self.undo, self.temporary_user)
-
-    def _was_promotion_called_off_elsewhere(self, record: PromotionRecord) -> bool:
-        """Return whether the cluster shows that another command has called off this promotion, and the relay still has
-        its old source. Return False if the cluster cannot be asked.
-        """
-        with suppress(KingbusError):
-            relay = self.relay.state()
-            last = relay.promotion
-            is_over = last is not None and (last.id, last.state) == (record.id, PROMOTION_CALLED_OFF)
-            return is_over and relay.source == record.replaces
-        return False

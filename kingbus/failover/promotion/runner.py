@@ -19,7 +19,7 @@ from kingbus.failover.channel import change
 from kingbus.failover.channel.locks import PROMOTION_LOCK_NAME
 from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.promotion import column_check, notes, steps
-from kingbus.failover.promotion.call_off import FailedPromotion
+from kingbus.failover.promotion.call_off import CallOff, FailedRun
 from kingbus.failover.promotion.candidate import CandidateReader, count_changed_rows, predict_facts, rotate_large_binlog
 from kingbus.failover.promotion.checks import require_known_safety
 from kingbus.failover.promotion.observations import (
@@ -71,7 +71,7 @@ from kingbus.failover.shared.observations import (
     has_started_read_only,
 )
 from kingbus.failover.shared.old_source import OldSourceController
-from kingbus.failover.shared.relay import PromotionRelayClient
+from kingbus.failover.shared.relay import PromotionRelayClient, record_source_start_time
 from kingbus.failover.shared.relay_accounts import grant_reserved_connection
 from kingbus.failover.shared.sightings import ServerObservationReporter, build_server_observation
 from kingbus.mysql.servers import attachment
@@ -913,13 +913,14 @@ class Promotion:
         is_new = self._record.state != PROMOTION_DONE
         self._mark_promotion_irreversible()
         self._set_promotion_state(PROMOTION_DONE)
-        self._relay.record_source_start_time(observed.relay, observed.new)
+        channel = self._options.failover_request.channel
+        if observed.relay.keeps_instances and observed.new.is_writable:
+            record_source_start_time(self._member, channel, observed.new)
         if schedule is None and is_new:
             self.notes += warn_of_unmoved_events(self._new, observed.new)
         self.notes += stop_at_old_sources(self._olds, self._record, observed)
         if user := self._relay.drop_replication_user(relay_users.PROMOTION_USER_PREFIX, observed.new.server_id):
             self._report(f"dropped the relay's user {user}")
-        channel = self._options.failover_request.channel
         self.notes += grant_reserved_connection(self._member, channel, self._new, self._report)
         self.notes += notes.build_final_operator_notes(observed, self._options.account)
         if is_new:
@@ -956,14 +957,14 @@ class Promotion:
             return []
         # Close all MySQL connections, because Ctrl-C may have left a connection in the middle of a statement.
         self._close_server_connections()
-        return FailedPromotion(
-            relay=self._relay,
-            account=self._options.account,
-            report=self._report,
+        run = FailedRun(
+            candidate=observed.new,
             may_be_changed=self._may_be_changed,
             has_changed=self._has_changed,
             has_upstreams=bool(self._upstreams),
             links_before=self._links_before,
             undo=self._undo,
             temporary_user=self._created,
-        ).call_off(record, observed)
+        )
+        call_off = CallOff(self._relay, self._options.account, self._report, record, observed.relay, observed.by_guard)
+        return call_off.run_after_failure(run)

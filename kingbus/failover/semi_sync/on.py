@@ -17,14 +17,13 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
 from typing import Final
 
-from kingbus.admin.api.client import AdminApiError
-from kingbus.base.api_types import EditInstance, InstanceData, SyncerStatusData
+from kingbus.base.api_types import InstanceData, SyncerStatusData
 from kingbus.base.errors import KingbusError
 from kingbus.base.problems import ProblemCode
 from kingbus.failover.shared import rights, statements
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
-from kingbus.failover.shared.relay import get_source_address, is_commit_safety_unrecorded
+from kingbus.failover.shared.relay import get_source_address, is_commit_safety_unrecorded, record_source_start_time
 from kingbus.failover.shared.relay_accounts import (
     describe_unchecked_server,
     grant_reserved_connection,
@@ -155,7 +154,7 @@ def enable_semi_sync_replication(
     if not notes:
         with suppress(DeadlinePassedError):
             PollingLoop(member, WARNING_CLEAR_SECONDS_MAX, lambda _: None).run(poll_lockout_warning)
-    _record_source_start_time(member, channel, state)
+    record_source_start_time(member, channel, state)
     report(
         f"semi-sync is on at {state.address}, and confirmed commits are safe: the relay stores "
         "each commit before its client is answered"
@@ -170,14 +169,6 @@ def enable_semi_sync_replication(
         lines = (f"{name} = {value}" for name, value in settings.items())
         notes.append(UnguardedSiteNote(f"for its next start, put into the source's configuration: {', '.join(lines)}"))
     return notes
-
-
-def _record_source_start_time(member: ClusterConnection, channel: str, source: DatabaseServerFacts) -> None:
-    """Store when the source's mysqld started, so that a guard that starts later can tell whether it has restarted."""
-    # An API error is harmless, because a running `kingbus source guard` stores the source's start time too.
-    with suppress(AdminApiError):
-        body: EditInstance = {"address": source.address, "started": source.started}
-        member.api.put_instances(body, channel=channel)
 
 
 def _make_source_read_only_error(state: DatabaseServerFacts) -> KingbusError:

@@ -176,14 +176,6 @@ class PromotionRelayClient:
                 body: EditInstance = {"address": address, "awaits_opening": False}
                 self._member.api.put_instances(body, channel=self._channel)
 
-    def record_source_start_time(self, relay: RelayState, source: DatabaseServerFacts) -> None:
-        """Store when a writable source's mysqld started, so that a guard can recognize a later restart."""
-        # An API error is harmless, because a running `kingbus source guard` stores the source's start time too.
-        with suppress(AdminApiError):
-            if relay.keeps_instances and source.is_writable:
-                body: EditInstance = {"address": source.address, "started": source.started}
-                self._member.api.put_instances(body, channel=self._channel)
-
     def list_binlog_server_addresses(self) -> list[Address]:
         """List the nodes' listeners. Live nodes come first, and among them the leader."""
         nodes = sorted(self.sources["nodes"], key=lambda node: (not node["up"], not node["leader"]))
@@ -388,6 +380,14 @@ def wait_for_commit_safety_record(member: ClusterConnection, channel: str) -> li
             )
         ]
     return []
+
+
+def record_source_start_time(member: ClusterConnection, channel: str, source: DatabaseServerFacts) -> None:
+    """Store when the source's mysqld started, so that a guard that starts later can tell whether it has restarted."""
+    # An API error is harmless, because a running `kingbus source guard` stores the source's start time too.
+    with suppress(AdminApiError):
+        body: EditInstance = {"address": source.address, "started": source.started}
+        member.api.put_instances(body, channel=channel)
 
 
 def fetch_relay_and_source_names(member: ClusterConnection, channel: str) -> frozenset[str]:

@@ -65,9 +65,6 @@ class ServerDataComparison(DataComparison):
         self._report.recorded = self._record_result_in_cluster(facts, suspect, suspect_number)
         return self._report
 
-    def _fetch_source_address(self) -> str:
-        return get_source_address(self._member.api.get_binlog_syncer_status(channel=self._options.channel))
-
     def _connect_to_source(
         self, stack: ExitStack, servers: list[AdminServerConnection], facts: list[DatabaseServerFacts]
     ) -> AdminServerConnection | None:
@@ -123,7 +120,8 @@ class ServerDataComparison(DataComparison):
         as not compared. Replicas may then be ahead of the old source, so the differences prove nothing.
         """
         try:
-            if self._fetch_source_address() == self._source_address:
+            status = self._member.api.get_binlog_syncer_status(channel=self._options.channel)
+            if get_source_address(status) == self._source_address:
                 return
             self._report.error = "the source was replaced during the comparison; repeat the command"
         except AdminApiError as error:

@@ -9,7 +9,7 @@ At a relay-only site, the relay's password is replaced with the privileges of a 
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
@@ -45,26 +45,22 @@ from kingbus.setup.running.state import SiteState
 STEP_SECONDS_MAX: Final = 60.0
 
 
+@dataclass(eq=False, repr=False)
 class Renewal:
     """The part of `setup apply` that replaces the secrets. Its methods block, and raise KingbusError."""
 
-    def __init__(
-        self,
-        folder: Folder,
-        nodes: SiteNodes,
-        operator: OperatorAccount,
-        report: Callable[[str], None],
-        path: Path = DEFAULT_FOLDER,
-    ) -> None:
+    folder: Folder
+    nodes: SiteNodes
+    operator: OperatorAccount
+    report: Callable[[str], None]
+    path: Path = DEFAULT_FOLDER
+
+    def __post_init__(self) -> None:
         self.notes: list[str] = []
-        self._site = folder.site
-        self._nodes = nodes
-        self._operator = operator
-        self._report = report
-        self._path = path
-        self._cluster = ClusterSecrets(nodes, folder.keys.key_id, path)
-        self._admins = [folder.site.admin, *([folder.site.guard_admin] if folder.site.kind.has_guards else [])]
-        self._machines = list(folder.site.nodes)
+        self._site = site = self.folder.site
+        self._cluster = ClusterSecrets(self.nodes, self.folder.keys.key_id, self.path)
+        self._admins = [site.admin, *([site.guard_admin] if site.kind.has_guards else [])]
+        self._machines = list(site.nodes)
         self._users: dict[str, list[str]] = {}
         """The relay's users of each server that stays in the site."""
         self._outdated_guards: list[str] = []
@@ -88,10 +84,10 @@ class Renewal:
         self._wait(lambda: self._check(state))
         # The key comes first, so that the old one opens no new password in the log.
         self._wait(lambda: cluster.rotate_key(self._machines))
-        self._report("replaced the cluster key")
+        self.report("replaced the cluster key")
         for account in self._admins:
             self._wait(partial(cluster.set_admin_password, account, site.admin))
-            self._report(f"replaced the password of {account.name} at the cluster")
+            self.report(f"replaced the password of {account.name} at the cluster")
         self._wait(cluster.revoke_join_tokens)
         self._renew_at_servers(state)
         self._wait(lambda: self._end_certificates(state))
@@ -112,7 +108,7 @@ class Renewal:
                 self._renew_replica(address, user, state.cluster.names)
 
     def _check(self, state: SiteState, skipped_servers: Sequence[str] = (), skipped_nodes: Sequence[str] = ()) -> None:
-        site, api = self._site, self._nodes.api
+        site, api = self._site, self.nodes.api
         members = {
             each["name"] for each in api.get_cluster() if each["Id"] not in site.changes.retired_members.values()
         }
@@ -139,9 +135,9 @@ class Renewal:
             if address not in skipped:
                 raise SetupError(f"a server would keep the old passwords: {error}", hint=self._advise_removal(address))
         servers = [each for each in state.servers if each.address not in skipped]
-        users, all_facts = self._nodes.api.get_users(), [each.facts for each in servers]
+        users, all_facts = self.nodes.api.get_users(), [each.facts for each in servers]
         self._users = {each.address: checks.list_own_users(each, all_facts, users) for each in all_facts}
-        status = self._nodes.api.get_binlog_syncer_status()
+        status = self.nodes.api.get_binlog_syncer_status()
         if not (status["promotion"] or status["retired"]) and state.cluster.source in self._users:
             # The first primary has never replicated from the relay, so a user of its number is an operator's.
             self._users[state.cluster.source] = []
@@ -151,7 +147,7 @@ class Renewal:
                 self._find_links(server.facts, user, state.cluster.names)
 
     def _update_command(self) -> str:
-        return f"kingbus setup update {quote_shell_word(str(self._path))} --as {quote_shell_word(self._operator.user)}"
+        return f"kingbus setup update {quote_shell_word(str(self.path))} --as {quote_shell_word(self.operator.user)}"
 
     def _advise_removal(self, what: str) -> str:
         """Advise on a server's address or a node's host that does not answer."""
@@ -165,22 +161,22 @@ class Renewal:
     def _replace_at_servers(self, account: Account) -> None:
         for address in self._users:
             with self._lock(address) as server:
-                passwords.replace_password(server, self._operator, account)
+                passwords.replace_password(server, self.operator, account)
                 self._wait(partial(self._end_sessions, server, account.name))
-            self._report(f"replaced the password of {account.name} at {address}")
+            self.report(f"replaced the password of {account.name} at {address}")
 
     def _end_sessions(self, server: AdminServerConnection, user: str) -> None:
-        status = self._nodes.api.get_binlog_syncer_status()
+        status = self.nodes.api.get_binlog_syncer_status()
         pull = status["status"], status["mysql_user"], get_source_address(status)
         passwords.end_sessions(server, user, keeps_only_dump=pull == ("running", user, server.address))
 
     def _add_second_password(self, address: str) -> bool:
         with self._lock(address) as server:
-            return passwords.add_second_password(server, self._operator, self._site.relay)
+            return passwords.add_second_password(server, self.operator, self._site.relay)
 
     def _read_relay_user(self) -> str:
         found: list[str] = []
-        self._wait(lambda: found.append(self._nodes.api.get_binlog_syncer_status()["mysql_user"]))
+        self._wait(lambda: found.append(self.nodes.api.get_binlog_syncer_status()["mysql_user"]))
         return found[0]
 
     def _renew_relay(self) -> None:
@@ -188,7 +184,7 @@ class Renewal:
         interim = passwords.generate_interim(relay)
         has_both = user == relay.name and all(map(self._add_second_password, self._users))
         if has_both:
-            self._report(f"the servers also accept the new password of {relay.name}")
+            self.report(f"the servers also accept the new password of {relay.name}")
             self._switch_relay(relay)
         elif user == relay.name:
             for address in self._users:
@@ -208,7 +204,7 @@ class Renewal:
     def _switch_relay(self, account: Account) -> None:
         def store() -> str | None:
             try:
-                self._nodes.api.put_binlog_syncer_password(
+                self.nodes.api.put_binlog_syncer_password(
                     {"mysql_user": account.name, "mysql_password": account.password.reveal()}
                 )
             except AdminApiError as error:
@@ -218,16 +214,16 @@ class Renewal:
             return None
 
         def turn() -> str | None:
-            status = self._nodes.api.get_binlog_syncer_status()
+            status = self.nodes.api.get_binlog_syncer_status()
             if status["status"] == "running":
-                with closing(self._operator.create_server_connection(get_source_address(status))) as source:
+                with closing(self.operator.create_server_connection(get_source_address(status))) as source:
                     if passwords.is_dumping(source, account.name):
                         return None
             return f"the relay does not pull as {account.name}: {status['error'] or status['status']}"
 
         self._wait(store)
         self._wait(turn)
-        self._report(f"the relay now logs in as {account.name}")
+        self.report(f"the relay now logs in as {account.name}")
 
     def _renew_replica(self, address: str, user: str, relay_names: frozenset[str]) -> None:
         own, interim = Account(user, generate_password()), Account(name_interim(user), generate_password())
@@ -240,7 +236,7 @@ class Renewal:
             self._wait(lambda: self._cluster.suspend_replica_user(own))
             self._wait(lambda: self._cluster.await_suspension(user, self._machines))
             self._wait(lambda: self._cluster.resume_replica_user(own))
-            self._report(f"replaced the password of {user} at the relay")
+            self.report(f"replaced the password of {user} at the relay")
             self._switch_links(server, links, own)
             self._wait(lambda: self._cluster.drop_user(interim.name))
 
@@ -248,7 +244,7 @@ class Renewal:
         """Return the channels that log in as `user` or its stand-in. Refuse if they cannot take another login now."""
         names = {user, name_interim(user)}
         links = [link for link in checks.list_relay_links(facts, relay_names) if link.user in names]
-        purged = GtidSet.parse(self._nodes.api.get_binlog_syncer_status()["purged_gtid_set"])
+        purged = GtidSet.parse(self.nodes.api.get_binlog_syncer_status()["purged_gtid_set"])
         checks.require_restartable(facts, links, purged)
         return links
 
@@ -262,7 +258,7 @@ class Renewal:
             change_channel(server, link, {"USER": quoted(login.name), "PASSWORD": quoted(login.password.reveal())})
             if link.receives == "Yes":
                 self._wait(partial(why_not_connected, link.name))
-            self._report(f"{server.address} now logs in as {login.name}")
+            self.report(f"{server.address} now logs in as {login.name}")
 
     def _end_certificates(self, state: SiteState) -> None:
         if self._cluster.accepts_former_certificates():
@@ -287,7 +283,7 @@ class Renewal:
             yield f"the guard {name} has none of the new bundles, and can no longer log in"
         for address in sorted(state.cluster.records.keys() - self._users.keys()):
             yield f"{address} is recorded, but not approved, so its passwords stay as they are"
-        for name in checks.list_ownerless_users([each.facts for each in state.servers], self._nodes.api.get_users()):
+        for name in checks.list_ownerless_users([each.facts for each in state.servers], self.nodes.api.get_users()):
             yield (
                 f"the relay's user {name} belongs to no server of the site, so its password stays. "
                 f"If it is that of a server that has left: {advise_drop(name)}"
@@ -306,7 +302,7 @@ class Renewal:
         """Connect to a server once no guard or other command is at work there, and keep them away."""
 
         def turn() -> str | None:
-            promotion = self._nodes.api.get_binlog_syncer_status()["promotion"]
+            promotion = self.nodes.api.get_binlog_syncer_status()["promotion"]
             if promotion and promotion["state"] in OPEN:
                 return "a promotion is under way"
             try:
@@ -315,7 +311,7 @@ class Renewal:
                 return str(error)
             return None
 
-        with closing(self._operator.create_server_connection(address)) as server, ExitStack() as locks:
+        with closing(self.operator.create_server_connection(address)) as server, ExitStack() as locks:
             self._wait(turn)
             yield server
 
@@ -332,7 +328,7 @@ class Renewal:
                 return str(error)
 
         try:
-            PollingLoop(self._nodes, STEP_SECONDS_MAX, self._report, pause=0.2, quiet=10.0).run(attempt)
+            PollingLoop(self.nodes, STEP_SECONDS_MAX, self.report, pause=0.2, quiet=10.0).run(attempt)
         except DeadlinePassedError as error:
             raise SetupError(f"old secrets are still valid, because {error}", hint=hint) from error
 
@@ -366,7 +362,7 @@ class RelayOnlyRenewal(Renewal):
             return
         if user not in {relay.name, interim.name}:
             self.notes.append(f"the relay pulls as {user}, whose password is not the folder's and stays as it is")
-        with closing(self._operator.create_server_connection(primary.address)) as server:
+        with closing(self.operator.create_server_connection(primary.address)) as server:
             if user == relay.name:
                 logged_accounts.drop(server, interim.name)
                 logged_accounts.create(server, interim, primary.facts, like=relay.name)
@@ -374,14 +370,14 @@ class RelayOnlyRenewal(Renewal):
             # A server that keeps a history would refuse the password that an interrupted run has set.
             if not self._is_accepted(server):
                 logged_accounts.set_password(server, relay)
-            self._report(f"replaced the password of {relay.name} at {primary.address}")
+            self.report(f"replaced the password of {relay.name} at {primary.address}")
             self._end_old_sessions(server)
             if user in {relay.name, interim.name}:
                 self._switch_relay(relay)
             logged_accounts.drop(server, interim.name)
 
     def _is_accepted(self, server: AdminServerConnection) -> bool:
-        return logged_accounts.examine(server, self._operator, self._site) is AccountState.READY
+        return logged_accounts.examine(server, self.operator, self._site) is AccountState.READY
 
     def _end_old_sessions(self, server: AdminServerConnection) -> None:
         """Log in as the account itself, because only its own user may end a session without SUPER."""
@@ -389,7 +385,7 @@ class RelayOnlyRenewal(Renewal):
         if not self._is_accepted(server):
             self.notes.append(f"this machine cannot log in as {relay.name}, so its earlier sessions were not ended")
             return
-        login = replace(self._operator, user=relay.name, password=relay.password)
+        login = replace(self.operator, user=relay.name, password=relay.password)
         with closing(login.create_server_connection(server.address)) as own:
             passwords.end_sessions(own, relay.name)
 
