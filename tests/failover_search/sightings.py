@@ -10,7 +10,7 @@ from functools import cache
 from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.base.texts import format_source_reseeded_command
 from kingbus.failover.node.suspect_advice import Completeness, possible_row_loss_problem
-from kingbus.failover.shared.sightings import build_server_observation
+from kingbus.failover.shared.relay import build_server_observation
 from kingbus.mysql.servers.facts import ShutdownKind
 from kingbus.relay.state import suspects
 from tests.failover_search import mysql, relay

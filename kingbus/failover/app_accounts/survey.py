@@ -24,13 +24,15 @@ from kingbus.failover.app_accounts.comparison import (
     find_gaps,
     summarize,
 )
-from kingbus.failover.verify.accounts import (
+from kingbus.failover.verify.catalog import (
+    Attributes,
+    Catalog,
+    Row,
     list_local_grants,
     read_access_bits,
     read_grant_table,
     read_privilege_columns,
 )
-from kingbus.failover.verify.catalog import Attributes, Catalog, Row
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.errors import ServerError
 from kingbus.mysql.servers.facts import DatabaseServerFacts

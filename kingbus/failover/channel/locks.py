@@ -5,6 +5,9 @@ and a seed do not, because they may take hours and a failover needs that lock. F
 rejoin lock while holding the promotion lock.
 
 A lock outlasts a process whose machine hangs, and a hanging statement keeps it even after its client has left.
+
+With a third lock, `kingbus source semi-sync off` warns running guards that it is about to switch semi-sync off at the
+source.
 """
 
 from collections.abc import Iterator
@@ -21,6 +24,18 @@ REJOIN_LOCK_NAME: Final = "kingbus_rejoin"
 LOCK_WAIT_SECONDS_MAX: Final = 8
 LOCK_SESSION_IDLE_SECONDS: Final = 6 * 3600
 """The `wait_timeout` of a rejoin's session, which is idle while another session undoes transactions."""
+
+SEMI_SYNC_OFF_LOCK_NAME: Final = "kingbus_semi_sync_off"
+"""The name of the GET_LOCK lock that `kingbus source semi-sync off` holds at the source to warn the guards."""
+GUARD_WARNING_SECONDS: Final = 3.0
+"""If `kingbus source semi-sync off` cannot notify the relay, it holds a MySQL user lock on the source for this long
+before switching semi-sync off. The guards poll that lock more often, so they notice the change.
+"""
+RELAY_SILENCE_SECONDS: Final = 12.0
+"""How long the relay must fail to answer before the command acts without it. The nodes take a shorter time without a
+leader for an election, after which even a guard that has missed the lock would fail over.
+"""
+IS_SEMI_SYNC_OFF_LOCK_HELD_QUERY: Final = f"SELECT IS_USED_LOCK('{SEMI_SYNC_OFF_LOCK_NAME}') IS NOT NULL"
 
 
 class ServerBusyError(KingbusError):

@@ -7,8 +7,7 @@
 | `runner` | reports to the leader, and promotes |
 | `home` | holds back the guard of a cloned machine |
 | `start_watch` | reads how this machine's servers would start and stop, and their free space |
-| `takeover` | waits for a silent source beside the nodes, and a bounded time for somebody else's promotion |
-| `setbacks` | the candidates' known trouble, and how long to wait for one; pure |
+| `takeover` | bounds the waits for a silent source, for somebody else's promotion, and for a candidate with trouble |
 | `witness` | whether semi-sync can have been off while the relay was down |
 | `watcher` | looks at one server in a thread of its own; estimates its backlog, and repeats a refused login |
 | `glance` | reads only what changes often, between the looks at a healthy server |

@@ -30,10 +30,9 @@ from kingbus.failover.guard.failures import FailureReporter, is_on_record, keep_
 from kingbus.failover.guard.home import HomeBoundConnection, MachineNote
 from kingbus.failover.guard.reasons import explain_candidate_choice
 from kingbus.failover.guard.rule import Action, GuardAction
-from kingbus.failover.guard.setbacks import RETRY_SECONDS, Setbacks, find_trouble
 from kingbus.failover.guard.start_watch import VOLUME_CHECK_SECONDS, StartWatch, explain_lack_of_space
 from kingbus.failover.guard.steps import GuardStepExecutor, is_server_recorded
-from kingbus.failover.guard.takeover import OtherPromoter, may_interrupt_promoter
+from kingbus.failover.guard.takeover import RETRY_SECONDS, OtherPromoter, Setbacks, find_trouble, may_interrupt_promoter
 from kingbus.failover.guard.watcher import POLL_INTERVAL_SECONDS, ServerWatcher
 from kingbus.failover.guard.witness import CommitSafety, SemiSyncEvidenceFile
 from kingbus.failover.promotion.call_off import call_off

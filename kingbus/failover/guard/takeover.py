@@ -1,10 +1,12 @@
-"""The guard's waits before a promotion: for a silent source, and for somebody else's promotion.
+"""The guard's waits around a promotion: for a silent source, for somebody else's promotion, and for a candidate.
 
-The wait for a promotion that another guard or a command holds is bounded.
+The wait for a promotion that another guard or a command holds is bounded. How long the guard waits for a candidate
+follows from what it knows of the candidates' trouble.
 """
 
+import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from contextlib import closing, suppress
 from typing import Final
@@ -14,14 +16,21 @@ from kingbus.base.background import run_in_daemon_thread
 from kingbus.base.delay import awake
 from kingbus.base.errors import KingbusError
 from kingbus.failover.channel.locks import PROMOTION_LOCK_NAME, disconnect, find_lock_holder
-from kingbus.failover.promotion.watchdog import WRITE_PAUSE_SECONDS_MAX, seconds_for_name_servers
+from kingbus.failover.promotion.watchdog import STALL_SECONDS_MAX, WRITE_PAUSE_SECONDS_MAX, seconds_for_name_servers
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.old_source import LOGIN_TIMEOUT_SECONDS, QUICK_RESPONSE_SECONDS
 from kingbus.failover.shared.relay import PromotionRelayClient
 from kingbus.mysql.servers.server import OperatorAccount
+from kingbus.relay.source.choice.ranking import READY_BACKLOG_SECONDS_MAX, PromotionAssessment
 from kingbus.relay.state.failover_obstacles import FailoverObstacleKind
-from kingbus.relay.state.promotion import PROMOTION_BEGUN
+from kingbus.relay.state.promotion import (
+    PROMOTION_BEGUN,
+    PROMOTION_CALLED_OFF,
+    PROMOTION_CALLING_OFF,
+    PROMOTION_DONE,
+    PROMOTION_SOURCE_SWITCHED,
+)
 
 _EARLY_LOGIN_SECONDS_MAX: Final = 10.0
 """Longer than the nodes need to tell a freeze from a stall."""
@@ -30,6 +39,16 @@ _LOCK_POLL_SECONDS: Final = 0.1
 _LOCK_ANSWER_SECONDS_MAX: Final = 0.5
 SILENT_GUARD_SECONDS_MAX: Final = 6
 _ANSWER_SECONDS_MAX: Final = 1.0
+STALL_BEFORE_BACKLOG_SECONDS_MAX: Final = 15.0
+"""How long a candidate may make no progress if all others have a long backlog, for which writes would have to wait."""
+STALL_AFTER_FAILURES_SECONDS_MAX: Final = 30.0
+"""How long a candidate may make no progress once all have failed. Busy ones would otherwise take turns for ever."""
+RETRY_SECONDS: Final = 5.0
+"""The shortest pause between two attempts at one candidate."""
+MEMORY_SECONDS: Final = 30.0
+"""How long a candidate that has failed comes after the others."""
+_LOCK_RETRY_SECONDS: Final = 1.0
+_LATE_POLL_SECONDS: Final = 3.0
 
 
 class EarlyLogin:
@@ -114,3 +133,74 @@ class OtherPromoter:
                 self._report(f"whoever promotes {server.address} has been silent for {holder.seconds} s; taking over")
             return not holder.is_idle and holder.seconds > stall_limit + seconds_for_name_servers()
         return False
+
+
+def find_trouble(address: str, view: GuardViewData, *, silent_seconds: float) -> str:
+    """Return a sign that the promotion of a fit server would get stuck, or ""."""
+    if silent_seconds > _LATE_POLL_SECONDS:
+        return "its answer to the guard is overdue"
+    if any(row["address"] == address and row.get("verdict") == "unreachable" for row in view["instances"]):
+        return "the leader's last login there has failed"
+    return ""
+
+
+class Setbacks:
+    """The recent failures of promotions: a guard's own, and those that it sees in the relay's record."""
+
+    def __init__(self) -> None:
+        self._failed_at: dict[str, float] = {}
+        self._retry_at: dict[str, float] = {}
+        self._locked: set[str] = set()
+        self._last: tuple[int, str] | None = None
+
+    def note_failure(self, address: str, now: float) -> None:
+        self._failed_at[address], self._retry_at[address] = now, now + RETRY_SECONDS
+        self._locked.discard(address)
+
+    def note_taken_lock(self, address: str, now: float) -> None:
+        """Count a taken promotion lock as a failure, until its holder turns out to promote that server."""
+        self._failed_at[address], self._retry_at[address] = now, now + _LOCK_RETRY_SECONDS
+        self._locked.add(address)
+
+    def note_view(self, view: GuardViewData, now: float) -> None:
+        """Learn from another guard's call-off, and forget all once the source is well."""
+        record = view["promotion"]
+        before, self._last = self._last, (record["id"], record["state"]) if record else (0, "")
+        state = self._last[1]
+        if record and record["candidate"] in self._locked and state in {PROMOTION_BEGUN, PROMOTION_SOURCE_SWITCHED}:
+            self._locked.remove(record["candidate"])
+            self._failed_at.pop(record["candidate"], None)
+            del self._retry_at[record["candidate"]]
+        if view["reach"] == "heard" and state in {"", PROMOTION_DONE, PROMOTION_CALLED_OFF}:
+            self._failed_at = {}
+        elif record is None or before in {None, self._last}:
+            return
+        elif state in {PROMOTION_CALLING_OFF, PROMOTION_CALLED_OFF}:
+            if record["by_guard"]:
+                self._failed_at[record["candidate"]] = now
+        elif now >= self._retry_at.get(record["candidate"], 0.0):
+            # Somebody else gets on with that server, and must not be overtaken.
+            self._failed_at.pop(record["candidate"], None)
+
+    def list_passed_over(self, judged: Sequence[PromotionAssessment], now: float) -> list[str]:
+        """List the servers that must not be tried now."""
+        found = {address for address, at in self._retry_at.items() if now < at}
+        if self._list_untried(judged, now):
+            found |= {address for address in self._failed_at if self._has_failed(address, now)}
+        return sorted(found)
+
+    def stall_limit(self, candidate: str, judged: Sequence[PromotionAssessment], now: float) -> float:
+        """Return the seconds without progress after which another server should be tried."""
+        others = [each for each in self._list_untried(judged, now) if each.address != candidate]
+        if not others:
+            return math.inf
+        if {candidate, *(each.address for each in others)} <= self._failed_at.keys():
+            return STALL_AFTER_FAILURES_SECONDS_MAX
+        lags = [each.seconds_behind or 0 for each in others]
+        return STALL_SECONDS_MAX if min(lags) <= READY_BACKLOG_SECONDS_MAX else STALL_BEFORE_BACKLOG_SECONDS_MAX
+
+    def _list_untried(self, judged: Sequence[PromotionAssessment], now: float) -> list[PromotionAssessment]:
+        return [each for each in judged if each.is_promotable and not self._has_failed(each.address, now)]
+
+    def _has_failed(self, address: str, now: float) -> bool:
+        return now - self._failed_at.get(address, -math.inf) < MEMORY_SECONDS

@@ -22,6 +22,7 @@ from kingbus.admin.api.client import AdminApiError
 from kingbus.base.api_types import GuardViewData
 from kingbus.base.delay import awake
 from kingbus.base.errors import KingbusError
+from kingbus.failover.channel import locks
 from kingbus.failover.fitness import FitnessMemory
 from kingbus.failover.guard import rule
 from kingbus.failover.guard.glance import DUMP_VARIABLES, Glancer
@@ -29,7 +30,7 @@ from kingbus.failover.guard.rule import Login, is_login_outdated
 from kingbus.failover.guard.start_watch import read_own_data_directory
 from kingbus.failover.guard.steps import GuardStepExecutor, is_server_recorded
 from kingbus.failover.guard.witness import SemiSyncEvidence, SemiSyncEvidenceFile
-from kingbus.failover.shared import exit_notice, sightings
+from kingbus.failover.shared import relay
 from kingbus.failover.shared.next_source import FailoverRequest
 from kingbus.failover.shared.observations import RelayState
 from kingbus.failover.shared.relay import PromotionRelayClient
@@ -144,7 +145,7 @@ class ServerWatcher:
         self._backlog = CatchUpTimeEstimator()
         self._stalls = ReceiverStallDetector()
         self.login = Login()
-        self.reporter = sightings.ServerObservationReporter(steps.member, steps.options.channel)
+        self.reporter = relay.ServerObservationReporter(steps.member, steps.options.channel)
         self.sight = ServerPollResult()
         self.is_doubted = False
         self.steps = steps
@@ -369,7 +370,7 @@ class ServerWatcher:
         """
         if entry.identity not in {"", facts.uuid}:
             return
-        has_notice = bool(self.server.rows(exit_notice.IS_LOCK_HELD_QUERY)[0][0])
+        has_notice = bool(self.server.rows(locks.IS_SEMI_SYNC_OFF_LOCK_HELD_QUERY)[0][0])
 
         def change(before: SemiSyncEvidence) -> SemiSyncEvidence:
             after = before.updated_with_poll_result(facts, time.time(), asked_at=self._asked_at, has_notice=has_notice)
@@ -445,7 +446,7 @@ class ServerWatcher:
         """
         if entry.role == ROLE_SEEDING or entry.identity not in {"", facts.uuid}:
             return ""
-        sighting = sightings.build_server_observation(facts, ours)
+        sighting = relay.build_server_observation(facts, ours)
         suspect = self.reporter.report_and_get_suspect_reason(self.server, sighting, recorded=entry.data_risk_reason)
         if suspect and suspect != self.sight.row_loss_reason:
             self.steps.report(f"{entry.address} is suspect: {suspect}")

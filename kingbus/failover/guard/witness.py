@@ -35,7 +35,7 @@ from typing import Final
 
 from kingbus.base.errors import KingbusError
 from kingbus.base.files import replace_file_atomically
-from kingbus.failover.shared.exit_notice import GUARD_WARNING_SECONDS
+from kingbus.failover.channel.locks import GUARD_WARNING_SECONDS
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 
 SEMI_SYNC_SEEN_OFF_REASON: Final = "a guard has seen semi-sync switched off while the relay did not pull"

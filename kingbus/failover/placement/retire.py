@@ -21,7 +21,7 @@ from kingbus.failover.shared import roles, statements
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.next_source import FailoverRequest
-from kingbus.failover.shared.relay import PromotionRelayClient, relay_state
+from kingbus.failover.shared.relay import PromotionRelayClient, drop_user, relay_state
 from kingbus.failover.shared.relay_users import (
     REPLICA_USER_PREFIX,
     Holder,
@@ -202,15 +202,6 @@ def _is_down(api: AdminClient, channel: str, row: InstanceData) -> bool:
         return False  # A guard sees the server.
     found = api.get_binlog_syncer_candidates(to=row["address"], accept_loss=True, channel=channel)
     return any(each["verdict"] == "unreachable" for each in found)
-
-
-def drop_user(api: AdminClient, name: str, channel: str = "") -> None:
-    """Drop a user unless it is gone already. That also ends its dumps."""
-    try:
-        api.delete_users({"name": name}, channel=channel)
-    except AdminApiError as error:
-        if error.status != HTTPStatus.NOT_FOUND:
-            raise
 
 
 def drop_generated_users(

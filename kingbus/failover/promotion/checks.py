@@ -21,7 +21,6 @@ from kingbus.failover.promotion.observations import (
     list_channels_of_unclear_origin,
     list_channels_to_server,
     list_relay_or_source_channels,
-    may_set_read_only,
     old_source_address_and_uuid,
     semi_sync_settings_for_candidate,
 )
@@ -106,7 +105,7 @@ def _reject_provider_source(observed: PromotionObservations) -> None:
                 option="--accept-loss",
                 instead="unless that server is your own and stays down, wait for it",
             )
-    elif old.state is None or not may_set_read_only(old.state):
+    elif old.state is None or not rights.may_set_variables(old.state):
         raise PromotionError(
             f"{relay.old_source_address} is a managed server, and its provider's address would not follow a "
             "promotion: the applications would go on writing there, and no reader would get that",

@@ -9,8 +9,8 @@ from enum import Enum, auto
 
 from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.shared.observations import OldSourceState, RelayState, is_temporary_kingbus_channel
+from kingbus.failover.shared.rights import may_set_variables
 from kingbus.mysql.servers.facts import DatabaseServerFacts
-from kingbus.mysql.servers.privileges import SET_VARIABLES_PRIVILEGE
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.semi_sync import (
     LOSSLESS_SEMI_SYNC_SETTINGS,
@@ -130,15 +130,11 @@ def are_old_source_only_commits_unacked(observed: PromotionObservations) -> bool
     return observed.is_cut_off and not is_drained and semi_sync is not None and semi_sync.makes_commits_wait_for_ack
 
 
-def may_set_read_only(server: DatabaseServerFacts) -> bool:
-    return server.grants.has_required_privileges((SET_VARIABLES_PRIVILEGE,), server.dialect)
-
-
 def is_read_only_by_provider(observed: PromotionObservations, server: DatabaseServerFacts) -> bool:
     """Return whether the relay has left a managed server that is read-only. Its settings offer no stricter fence."""
     relay = observed.relay
     may_be_managed = server.is_managed or (relay.user == RELAY_USER and not relay.has_option_files)
-    return may_be_managed and relay.is_changed and bool(server.guards) and not may_set_read_only(server)
+    return may_be_managed and relay.is_changed and bool(server.guards) and not may_set_variables(server)
 
 
 def is_old_source_fenced(observed: PromotionObservations, old: OldSourceState) -> bool:

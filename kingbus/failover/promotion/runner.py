@@ -71,9 +71,13 @@ from kingbus.failover.shared.observations import (
     has_started_read_only,
 )
 from kingbus.failover.shared.old_source import OldSourceController
-from kingbus.failover.shared.relay import PromotionRelayClient, record_source_start_time
+from kingbus.failover.shared.relay import (
+    PromotionRelayClient,
+    ServerObservationReporter,
+    build_server_observation,
+    record_source_start_time,
+)
 from kingbus.failover.shared.relay_accounts import grant_reserved_connection
-from kingbus.failover.shared.sightings import ServerObservationReporter, build_server_observation
 from kingbus.mysql.servers import attachment
 from kingbus.mysql.servers.errors import ServerConnectionLostError, ServerError, ServerRefusedError
 from kingbus.mysql.servers.facts import DatabaseServerFacts

@@ -25,9 +25,9 @@ from kingbus.failover.readiness.shortfalls import (
     judge_readiness_by_feature,
     select_blocking_requirements,
 )
-from kingbus.failover.shared import relay_accounts, sightings
+from kingbus.failover.shared import relay_accounts
 from kingbus.failover.shared.member import ClusterConnection
-from kingbus.failover.shared.relay import relay_state, report_omissions
+from kingbus.failover.shared.relay import relay_state, report_omissions, report_server_start
 from kingbus.failover.shared.setup_site import has_option_files
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.read_facts import look
@@ -95,7 +95,7 @@ def report_whether_server_crashed(
     mark then stays and `kingbus doctor` lists it.
     """
     with suppress(KingbusError), closing(account.create_server_connection(address, login_seconds=5.0)) as server:
-        sightings.report_server_start(member, channel, server, look(server))
+        report_server_start(member, channel, server, look(server))
 
 
 def _record_omissions(

@@ -13,8 +13,9 @@ from kingbus.base.problems import ProblemCode
 from kingbus.base.texts import quote_shell_word, remove_backticks
 from kingbus.failover.readiness.inspection import ServerInspection
 from kingbus.failover.readiness.shortfalls import CheckedFeature, UnmetRequirement
+from kingbus.failover.shared.rights import may_set_variables
 from kingbus.failover.shared.setup_site import RELAY_USER
-from kingbus.mysql.servers.privileges import MANAGED_SERVER_PRIVILEGES_ADVICE, SET_VARIABLES_PRIVILEGE
+from kingbus.mysql.servers.privileges import MANAGED_SERVER_PRIVILEGES_ADVICE
 from kingbus.mysql.servers.reserved_connection import may_use_reserved_connection
 from kingbus.relay.state.failover_obstacles import FailoverObstacleKind
 
@@ -89,7 +90,7 @@ def describe_feature_usage(status: SyncerStatusData, user: str) -> dict[CheckedF
 
 def is_run_by_provider(found: ServerInspection, *, is_managed_source: bool = False) -> bool:
     """Tell whether a server is managed, and the login may not change its variables. Then it has no my.cnf either."""
-    return (found.is_managed or is_managed_source) and not may_set_variables(found)
+    return (found.is_managed or is_managed_source) and not may_set_variables(found.server_state)
 
 
 def find_unavailable_features(
@@ -97,7 +98,7 @@ def find_unavailable_features(
 ) -> dict[CheckedFeature, str]:
     """Return the features that the source's provider rules out, each with the reason. One in use is still judged."""
     failover = status.get("failover")
-    if may_set_variables(source) or status["semi_sync"] or (failover and failover["is_guarded"]):
+    if may_set_variables(source.server_state) or status["semi_sync"] or (failover and failover["is_guarded"]):
         return {}
     if not (source.is_managed or _has_logged_account(source, status)):
         return {}
@@ -106,11 +107,6 @@ def find_unavailable_features(
     if is_by_position:
         found[CheckedFeature.UNDO] = "the relay pulls from this server without GTIDs"
     return found
-
-
-def may_set_variables(found: ServerInspection) -> bool:
-    facts = found.server_state
-    return facts.grants.has_required_privileges((SET_VARIABLES_PRIVILEGE,), facts.dialect)
 
 
 def _has_logged_account(source: ServerInspection, status: SyncerStatusData) -> bool:

@@ -27,7 +27,7 @@ from kingbus.base.texts import (
 from kingbus.failover.channel.change import remove_channels
 from kingbus.failover.channel.locks import acquire_rejoin_lock
 from kingbus.failover.fitness import build_possible_row_loss_obstacle
-from kingbus.failover.rejoin import confirmation, own_log, rewind
+from kingbus.failover.rejoin import own_log, rewind
 from kingbus.failover.rejoin.comparison import GtidHistoryComparer
 from kingbus.failover.rejoin.options import (
     ErrantTransactionsError,
@@ -40,7 +40,7 @@ from kingbus.failover.rejoin.options import (
 from kingbus.failover.rejoin.own_log import UnreplicatedTransactions
 from kingbus.failover.rejoin.replication import RelayReplicationSetup
 from kingbus.failover.rejoin.sets import SharedAndUnreplicatedGtids
-from kingbus.failover.shared import events, package_upgrade, rights, roles, sightings, statements
+from kingbus.failover.shared import events, package_upgrade, relay, rights, roles, statements
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.old_source import OldSourceController
 from kingbus.failover.shared.relay import report_omissions
@@ -294,7 +294,7 @@ class FormerSourceRejoiner:
 
     def _report_restart_to_relay(self, state: DatabaseServerFacts) -> None:
         """Report the server's last restart to the relay, and warn if a crash may have cost the server rows."""
-        suspect = sightings.report_server_start(self._member, self._options.channel, self._server, state)
+        suspect = relay.report_server_start(self._member, self._options.channel, self._server, state)
         if suspect and not self._options.has_fresh_copy:
             entry = DatabaseInstance(address=self._address, identity=state.uuid, suspect=suspect)
             _, reason, hint, _ = build_possible_row_loss_obstacle(entry)
@@ -440,7 +440,7 @@ class FormerSourceRejoiner:
         losses = {old["server_uuid"]: old.get("lost_at") for old in status["retired"]}
         lost = losses.get(before.uuid)
         lost_at = datetime.fromisoformat(lost).timestamp() if lost else 0.0
-        why = next(confirmation.reasons_commits_may_be_confirmed(log.runs.all, before, lost_at=lost_at), "")
+        why = next(own_log.reasons_commits_may_be_confirmed(log.runs.all, before, lost_at=lost_at), "")
         if count_gtids_of_other_servers(before.uuid, log.gtids):
             why = "another server wrote these transactions"
         if why:

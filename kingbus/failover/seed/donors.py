@@ -14,7 +14,7 @@ from kingbus.admin.health.report import get_receiver_error_code
 from kingbus.base.errors import KingbusError
 from kingbus.base.problems import ProblemCode
 from kingbus.failover.fitness import PromotionObstacleKind, assess_promotion_fitness
-from kingbus.failover.shared import roles, sightings
+from kingbus.failover.shared import relay, roles
 from kingbus.failover.shared.contents import describe_missing_tables
 from kingbus.failover.shared.loop import DeadlinePassedError, PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
@@ -105,7 +105,7 @@ class DonorChooser:
             # Recognize the source by its server identity too, because `--from` may name it by a different address than
             # the cluster has recorded.
             is_the_source = entry.role == ROLE_SOURCE or is_relay_source(self._status, facts)
-            suspect = sightings.report_server_start(self.member, self.channel, server, facts)
+            suspect = relay.report_server_start(self.member, self.channel, server, facts)
             suspect = suspect or entry.suspect
             if not is_the_source:
                 report_omissions(self.member, self.channel, server, facts)

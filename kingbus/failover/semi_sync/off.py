@@ -19,8 +19,9 @@ from kingbus.base.api_types import SyncerStatusData, UnsafeCommits
 from kingbus.base.background import run_in_daemon_thread
 from kingbus.base.errors import KingbusError
 from kingbus.base.problems import ProblemCode
+from kingbus.failover.channel import locks
 from kingbus.failover.semi_sync.on import poll_until_semi_sync_ready
-from kingbus.failover.shared import exit_notice, rights, statements
+from kingbus.failover.shared import rights, statements
 from kingbus.failover.shared.loop import POLL_INTERVAL_SECONDS_MIN
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.old_source import OldSourceController, kill_committing_sessions
@@ -77,9 +78,9 @@ def disable_semi_sync_replication(
     with closing(OldSourceController(account.create_server_connection(address), report=report)) as source:
         server = source.server
         state = _log_in_and_read_server_state(server)
-        server.execute_ignoring_errors(f"DO GET_LOCK('{exit_notice.SEMI_SYNC_OFF_LOCK_NAME}', 0)")
-        notice_until = time.monotonic() + exit_notice.GUARD_WARNING_SECONDS
-        silent_until = time.monotonic() + exit_notice.RELAY_SILENCE_SECONDS
+        server.execute_ignoring_errors(f"DO GET_LOCK('{locks.SEMI_SYNC_OFF_LOCK_NAME}', 0)")
+        notice_until = time.monotonic() + locks.GUARD_WARNING_SECONDS
+        silent_until = time.monotonic() + locks.RELAY_SILENCE_SECONDS
         is_stuck = _are_commits_stuck(server)
         # No commit is blocked, so there is time to wait briefly for the relay's status, which shows whether a failover
         # has replaced this server.
@@ -123,7 +124,7 @@ def disable_semi_sync_replication(
             member.api.post_events_semi_sync_off(
                 {"address": get_source_address(status), "commits_hung": is_stuck},
                 channel=channel,
-                seconds=exit_notice.GUARD_WARNING_SECONDS,
+                seconds=locks.GUARD_WARNING_SECONDS,
             )
     is_held = any(each["code"] == ProblemCode.FOUNDER_UNHEARD for each in status["problems"])
     if (status["semi_sync"] or is_held) and is_relay_source(status, state):
@@ -196,7 +197,7 @@ def _record_commits_are_unprotected(
         return True
     body: UnsafeCommits = {"source": get_source_address(status), "reason": "an operator has switched semi-sync off"}
     try:
-        member.api.put_binlog_syncer_unsafe(body, channel=channel, seconds=exit_notice.GUARD_WARNING_SECONDS)
+        member.api.put_binlog_syncer_unsafe(body, channel=channel, seconds=locks.GUARD_WARNING_SECONDS)
     except AdminApiError as error:
         if error.status == HTTPStatus.CONFLICT:
             raise

@@ -9,10 +9,9 @@
 | `contents` | waits for a replica, and finds tables that a copy lacks |
 | `relay_accounts` | finds the relay's accounts at a server, and gives them the reserved connection |
 | `unlogged` | changes accounts without writing to the binlog |
-| `exit_notice` | warns the guards before semi-sync is switched off |
 | `package_upgrade` | recognizes a run of `mariadb-upgrade` |
 | `member`, `loop` | the member that a procedure asks; waits with a time limit |
-| `relay`, `next_source`, `sightings` | the admin API requests; `relay` also counts replicas by node |
+| `relay`, `next_source` | the admin API requests; `relay` also counts replicas by node |
 | `roles` | reads the record for the servers that may become replicas, and their logins at the relay |
 | `relay_users` | names the relay's generated users, and decides whose they are |
 | `replica_tls` | chooses a new channel's TLS settings |

@@ -3,24 +3,32 @@ to the relay. Also counts the replicas at each node, so that the next one goes t
 
 The progress of a promotion is saved in the cluster's Raft log, so that another process can finish or call off the
 promotion. Until the relay has chosen a source, the progress is kept only in the running command.
+
+A database server's start time, flush settings and replication filters are reported to the cluster. From these reports
+the cluster decides whether the server may have lost rows, for example in a crash (see `relay/state/suspects.py`).
+Commands and guards must send them, because the relay's own MySQL account lacks the privileges to read everything.
 """
 
+import math
 import secrets
+import time
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from http import HTTPStatus
 from typing import Any, Final, cast
 
 from kingbus.admin.api import listener_tls
-from kingbus.admin.api.client import AdminApiError
+from kingbus.admin.api.client import AdminApiError, AdminClient
 from kingbus.base import api_types
 from kingbus.base.api_types import (
     CreateUser,
     EditInstance,
     InstanceData,
     RetiredData,
+    ServerSighting,
+    SightingData,
     SourceNodeData,
     SyncerStatusData,
     UserData,
@@ -29,7 +37,8 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.net import resolver
-from kingbus.failover.shared import relay_users, replica_tls, setup_site, sightings
+from kingbus.failover.fitness import channel_connects_to
+from kingbus.failover.shared import relay_users, replica_tls, setup_site
 from kingbus.failover.shared.loop import PollingLoop
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.next_source import FailoverRequest
@@ -46,10 +55,10 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers import attachment
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.errors import ServerError
-from kingbus.mysql.servers.facts import DatabaseServerFacts
+from kingbus.mysql.servers.facts import DatabaseServerFacts, ServerDurabilityReport
 from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.mysql.servers.server import AdminServerConnection
-from kingbus.mysql.servers.sighting import find_data_error
+from kingbus.mysql.servers.sighting import RowLossRiskFactors, add_crash_evidence_from_binlogs, find_data_error
 from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.state.instances import DatabaseInstance
@@ -69,6 +78,12 @@ _COUNT_SECONDS_MAX: Final = 1.5
 
 _REPLY_SECONDS_MAX: Final = 5.0
 """Short, because writes wait meanwhile, and each request can be repeated at another node."""
+
+_SIGHTING_SECONDS_MAX: Final = 5.0
+_OBSERVATION_RESEND_SECONDS: Final = 10.0
+"""How long to wait before reporting a server's unchanged start time and settings to the cluster again, if the cluster
+did not store the last report or could not yet tell whether the server had crashed.
+"""
 
 
 class PromotionRelayClient:
@@ -145,7 +160,7 @@ class PromotionRelayClient:
         """Report a source's start time and durability settings to the relay. Return why the server may have lost rows
         in a crash, or "" if there is no such reason.
         """
-        return sightings.report_server_start(self._member, self._channel, server, facts)
+        return report_server_start(self._member, self._channel, server, facts)
 
     def store_candidate_tls_settings(self, tls: Mapping[str, str]) -> None:
         """Save in the cluster the TLS settings with which the replica being promoted connects to the relay, for use if
@@ -245,13 +260,7 @@ class PromotionRelayClient:
             # Do not ask the relay to delete a user that does not exist, because the failed request would look like an
             # intrusion attempt in the audit log.
             return ""
-        try:
-            self._member.api.delete_users({"name": name}, channel=self._channel)
-        except AdminApiError as error:
-            if error.status != HTTPStatus.NOT_FOUND:
-                raise
-            return ""
-        return name
+        return name if drop_user(self._member.api, name, self._channel) else ""
 
     # The following methods keep the cluster's record of a promotion. An error's code is OTHER_PROMOTION if another
     # promotion was recorded first.
@@ -337,6 +346,17 @@ class PromotionRelayClient:
         )
 
 
+def drop_user(api: AdminClient, name: str, channel: str = "") -> bool:
+    """Drop a user of the relay, or return False if it is gone already. That also ends its dumps."""
+    try:
+        api.delete_users({"name": name}, channel=channel)
+    except AdminApiError as error:
+        if error.status != HTTPStatus.NOT_FOUND:
+            raise
+        return False
+    return True
+
+
 def get_source_address(status: SyncerStatusData) -> str:
     """Return the address of the relay's source. Raises KingbusError if no source is stored."""
     if address := status["current_addr"] or status["mysql_addr"]:
@@ -408,14 +428,14 @@ def report_omissions(
     if facts.lax_flushing:
         # Without a start on record, a crash before the leader's first check would go unnoticed.
         with suppress(AdminApiError, ServerError):
-            sightings.report_server_start(member, channel, server, facts)
+            report_server_start(member, channel, server, facts)
     has_filter = facts.filters or any(link.filters for link in facts.links)
     if not (has_filter or facts.skips or find_data_error(facts.links)):
         return
     ours = fetch_relay_and_source_names(member, channel)
-    observation = sightings.build_server_observation(facts, ours)
+    observation = build_server_observation(facts, ours)
     if observation.omissions or observation.apply_error:
-        sightings.send_server_observation(member, channel, server, observation)
+        send_server_observation(member, channel, server, observation)
 
 
 def relay_state(status: SyncerStatusData, nodes: list[SourceNodeData], *, to: str) -> RelayState:
@@ -515,3 +535,83 @@ def serialize_event_schedule(schedule: EventSchedulerState) -> api_types.Schedul
         "is_on": schedule.is_scheduler_on,
         "events": [{"database": event.schema, "name": event.name} for event in schedule.events],
     }
+
+
+def build_server_observation(facts: DatabaseServerFacts, ours: frozenset[str]) -> ServerDurabilityReport:
+    """Build the report from which the cluster decides whether a server may have lost rows: its start time, flush
+    settings and replication filters.
+
+    Only the replication channels that connect to an address or UUID in `ours` (the relay and its sources) are included.
+    """
+    return RowLossRiskFactors(
+        address=facts.address,
+        uuid=facts.uuid,
+        started=facts.started,
+        filters=facts.filters,
+        skips=facts.skips,
+        lax_flushing=facts.lax_flushing,
+        links=[link for link in facts.links if channel_connects_to(link, ours)],
+    ).to_server_observation()
+
+
+def report_server_start(
+    member: ClusterConnection, channel: str, server: AdminServerConnection, facts: DatabaseServerFacts
+) -> str:
+    """Report a server's start time and flush settings, but not its replication filters, to the cluster, which decides
+    whether a crash may have cost the server rows.
+
+    Return why the server's rows may differ from the source's, or "".
+    """
+    return send_server_observation(member, channel, server, build_server_observation(facts, frozenset()))["suspect"]
+
+
+def send_server_observation(
+    member: ClusterConnection, channel: str, server: AdminServerConnection, sighting: ServerDurabilityReport
+) -> SightingData:
+    """Send a server's start time, flush settings and replication filters to the cluster, and return the cluster's
+    verdict on whether the server may have lost rows.
+
+    If the cluster asks for binlog evidence of a clean shutdown, read it from the server and send the report again.
+    Raises AdminApiError and ServerError.
+    """
+
+    def send(each: ServerDurabilityReport) -> SightingData:
+        body = cast("ServerSighting", asdict(each))
+        return member.api.put_instances_sighting(body, channel=channel, seconds=_SIGHTING_SECONDS_MAX)
+
+    answer = send(sighting)
+    if answer["wants_binlog"]:
+        answer = send(add_crash_evidence_from_binlogs(server, sighting, since=answer["shutdown_since"]))
+    return answer
+
+
+class ServerObservationReporter:
+    """Reports one database server's start time, flush settings and replication filters to the relay, which decides from
+    them whether the server may have lost rows. A report that equals the previous report is normally not sent again.
+    """
+
+    def __init__(self, member: ClusterConnection, channel: str) -> None:
+        self._member = member
+        self._channel = channel
+        self._last: ServerDurabilityReport | None = None
+        self._suspect = ""
+        self._repeat_at = math.inf
+
+    def report_and_get_suspect_reason(
+        self, server: AdminServerConnection, sighting: ServerDurabilityReport, *, recorded: str | None = None
+    ) -> str:
+        """Report a server's start time and settings to the cluster, and return why the server may have lost rows, or
+        "".
+
+        The previous answer is reused unless the report has changed, a retry is due, or the reason `recorded` in the
+        cluster differs from that answer.
+        """
+        is_due = time.monotonic() >= self._repeat_at
+        # A report without a channel says nothing about filters, so a detach is no news.
+        known = () if self._last is None else (self._last, replace(self._last, omissions=None))
+        if is_due or sighting not in known or recorded not in {None, self._suspect}:
+            answer = send_server_observation(self._member, self._channel, server, sighting)
+            is_settled = answer["is_stored"] and answer["shutdown_since"] is None
+            self._repeat_at = math.inf if is_settled else time.monotonic() + _OBSERVATION_RESEND_SECONDS
+            self._last, self._suspect = sighting, answer["suspect"]
+        return self._suspect

@@ -111,6 +111,10 @@ def check(server: DatabaseServerFacts, needs: PrivilegeRequirements) -> None:
     server.require_privileges(needs, error=PromotionError)
 
 
+def may_set_variables(server: DatabaseServerFacts) -> bool:
+    return server.grants.has_required_privileges((SET_VARIABLES_PRIVILEGE,), server.dialect)
+
+
 def sees_all_sessions(server: DatabaseServerFacts) -> bool:
     """Return whether the user sees the sessions of all users in the process list."""
     return server.grants.has_privilege("PROCESS")

@@ -16,8 +16,15 @@ from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.base.progress import ProgressBarUpdate
 from kingbus.base.texts import escape_and_truncate
 from kingbus.failover.shared.setup_site import RELAY_USER
-from kingbus.failover.verify.accounts import read_accounts, read_grants
-from kingbus.failover.verify.catalog import HIDDEN, PRINTED_SQL, Attributes, Catalog, Objects
+from kingbus.failover.verify.catalog import (
+    HIDDEN,
+    PRINTED_SQL,
+    Attributes,
+    Catalog,
+    Objects,
+    read_accounts,
+    read_grants,
+)
 from kingbus.failover.verify.definitions import ListedTable, list_tables
 from kingbus.failover.verify.pair import ComparedServerPair, ReplicaLagError
 from kingbus.failover.verify.table_rules import read_table_rules

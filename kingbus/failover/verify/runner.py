@@ -12,8 +12,12 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.progress import ProgressBarUpdate
 from kingbus.base.texts import add_channel_option_to_commands, escape_and_truncate, format_source_reseeded_command
 from kingbus.failover.shared.member import ClusterConnection
-from kingbus.failover.shared.relay import fetch_relay_and_source_names, get_source_address
-from kingbus.failover.shared.sightings import build_server_observation, send_server_observation
+from kingbus.failover.shared.relay import (
+    build_server_observation,
+    fetch_relay_and_source_names,
+    get_source_address,
+    send_server_observation,
+)
 from kingbus.failover.verify.comparison import DEFINITION, DataComparison, ObjectFinding, VerifyOptions, VerifyReport
 from kingbus.failover.verify.pair import ComparedServerPair
 from kingbus.failover.verify.tables import DIFFERENT, EQUAL, EXTRA, MISSING, NOT_COMPARED, TableComparisonResult

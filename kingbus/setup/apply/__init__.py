@@ -3,7 +3,6 @@
 | module | contains |
 |---|---|
 | `plan` | the changes that remain, and their risks; the relay's users that go with a lost server, or that copies get |
-| `start` | where a new relay begins |
 | `rehearsal` | tries the replicas' moves before the relay pulls |
 | `context`, `machines` | what the steps share; those for nodes and servers |
 | `replication` | the other steps, with the wait for the relay's first copy, and the connectors' account |

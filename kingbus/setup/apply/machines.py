@@ -7,10 +7,11 @@ from functools import partial
 from kingbus.base.errors import KingbusError
 from kingbus.base.texts import quote_shell_words
 from kingbus.failover.placement.move import move_replica
-from kingbus.failover.placement.retire import drop_user, give_own_login, retire_server
+from kingbus.failover.placement.retire import give_own_login, retire_server
 from kingbus.failover.rejoin.options import RejoinOptions
 from kingbus.failover.seed.runner import ServerSeeder
 from kingbus.failover.shared import roles
+from kingbus.failover.shared.relay import drop_user
 from kingbus.failover.shared.relay_accounts import is_admitted
 from kingbus.failover.shared.setup_site import name_interim
 from kingbus.failover.shared.unlogged import read_hosts

@@ -24,12 +24,12 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
 from kingbus.relay.state.instances import ROLE_SEEDING
-from kingbus.setup.apply.start import Start
 from kingbus.setup.folder.site import SNAPSHOT_USER, SetupError, Site
 from kingbus.setup.install.machine import DISABLE_COMMAND, DISABLE_NODE_COMMAND
 from kingbus.setup.prepare import relay_rules
+from kingbus.setup.prepare.start import Start
 from kingbus.setup.prepare.topology import names_of
-from kingbus.setup.running import checks, logged_accounts, proxies, servers
+from kingbus.setup.running import checks, logged_accounts, servers
 from kingbus.setup.running.accounts import AccountState
 from kingbus.setup.running.members import Member, plan_members, select_leaving
 from kingbus.setup.running.nodes import NotYetError
@@ -206,7 +206,7 @@ def plan_spread(
 def _plan_growth(site: Site, state: SiteState, seeds: Sequence[str], goal: CheckedFeature) -> list[Step]:
     steps = plan_members(site.changes, state.cluster.members)
     checks.require_newcomers(site, state, seeds, goal)
-    for text in proxies.list_stranded_proxies(site, state.cluster):
+    for text in checks.list_stranded_proxies(site, state.cluster):
         raise NotYetError(text, hint="first give it the folder's haproxy.cfg, and reload HAProxy")
     empty = {each.address for each in state.servers if not each.contents}
     for address in seeds:

@@ -19,9 +19,9 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.units import format_size
 from kingbus.base.texts import quote_sql_identifier
 from kingbus.failover.adoption.runner import InstanceAddRun
-from kingbus.failover.readiness.site_rules import may_set_variables
 from kingbus.failover.rejoin.options import RejoinOptions
 from kingbus.failover.semi_sync.on import enable_semi_sync_replication
+from kingbus.failover.shared.rights import may_set_variables
 from kingbus.failover.shared.unlogged import drop_users
 from kingbus.failover.shared.upstreams import executed_at
 from kingbus.mysql.binlog.gtid import GtidSet
@@ -33,12 +33,11 @@ from kingbus.mysql.statements.statement import SYSTEM_SCHEMAS, QualifiedTableNam
 from kingbus.setup.apply.context import PULL_SECONDS_MAX, WAIT_SECONDS_MAX, Context, wait_or_refuse
 from kingbus.setup.apply.plan import LAG_SECONDS_MAX, Trial
 from kingbus.setup.apply.rehearsal import Rehearsal
-from kingbus.setup.apply.start import Start, choose_start, count_bytes_after
 from kingbus.setup.folder import folder_files
 from kingbus.setup.folder.bundle import SOURCE_CA
 from kingbus.setup.folder.contents import generate_password
 from kingbus.setup.folder.site import SITE_FILE, SNAPSHOT_PASSWORD_FILE, SNAPSHOT_USER, Account, SetupError
-from kingbus.setup.prepare.start import RESERVE_MIN, require_start
+from kingbus.setup.prepare.start import RESERVE_MIN, Start, choose_start, count_bytes_after, require_start
 from kingbus.setup.running import accounts, logged_accounts
 from kingbus.setup.running.accounts import AccountState
 
@@ -153,7 +152,7 @@ def _source(context: Context) -> StartSource:
     }
     if not site.kind.has_guards:
         # Only now is an administrator at hand, and only while the server answers.
-        source["hosting"] = "own" if may_set_variables(context.state.servers[0].survey.inspection) else "provider"
+        source["hosting"] = "own" if may_set_variables(context.state.servers[0].facts) else "provider"
     if site.login:
         return {**source, "login": site.login, "aws_region": site.aws_region}
     return {**source, "mysql_password": site.relay.password.reveal()}

@@ -150,7 +150,7 @@ def _describe(plan: Plan, readers: list[str]) -> Iterator[str]:
 
 def _list_remaining(site: Site, folder: Path, state: SiteState, *, is_complete: bool) -> Iterator[str]:
     from kingbus.setup.prepare.server_steps import describe_after_step
-    from kingbus.setup.running.proxies import name_due_proxies
+    from kingbus.setup.running.checks import name_due_proxies
 
     if not is_complete:
         yield "For automatic failover, repeat this command without --until."

@@ -50,8 +50,7 @@ def install(
     from kingbus.setup.folder.bundle import NODE_CONFIG, RELAY_ONLY
     from kingbus.setup.folder.site import SetupError
     from kingbus.setup.install import checks, machine, own_node, services
-    from kingbus.setup.install.installation import Installation
-    from kingbus.setup.install.rollout import Rollout
+    from kingbus.setup.install.installation import Installation, Rollout
 
     if guard and no_guard:
         raise UsageError("give either --guard or --no-guard")

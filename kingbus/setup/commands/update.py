@@ -165,7 +165,7 @@ def _parse_wishes(
 def _format_report(done: Updated, changed: Mapping[str, bool], folder: Path, apply: str) -> Iterator[str]:
     from kingbus.setup.folder.folder import PREVIOUS_PROXY_FILE
     from kingbus.setup.folder.site import PROXY_FILE, RELAY_PROXY_FILE
-    from kingbus.setup.running.proxies import KEEP_FILE_TEXT
+    from kingbus.setup.running.checks import KEEP_FILE_TEXT
 
     site = done.folder.site
     yield f"primary  {done.primary}"

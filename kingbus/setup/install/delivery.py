@@ -19,8 +19,7 @@ from kingbus.setup.folder.bundle import (
     NODE_CONFIG,
     Bundle,
 )
-from kingbus.setup.folder.config_text import parse_config, set_key
-from kingbus.setup.folder.contents import merge_secret_file
+from kingbus.setup.folder.contents import merge_secret_file, parse_config, set_key
 from kingbus.setup.folder.site import SetupError
 
 RECORD: Final = "etc/kingbus/installed-revisions"

@@ -3,7 +3,6 @@
 | module | contains |
 |---|---|
 | `wishes` | the machines that the folder will have, from the running ones and the options |
-| `option_files` | the servers' lines for `my.cnf` |
 | `recovery` | a folder from the files of a remaining machine |
-| `runner` | reads the site, checks the change, and returns the new folder, with the nodes' present settings |
+| `runner` | reads the site, checks the change, and returns the new folder with the nodes' settings and `my.cnf` lines |
 """

@@ -22,7 +22,7 @@ from kingbus.daemon.config.installed import RECEIPT
 from kingbus.failover.shared.setup_site import GUARD_USER, RELAY_USER
 from kingbus.setup.folder import bundle, contents, folder_files
 from kingbus.setup.folder.bundle import Bundle
-from kingbus.setup.folder.config_text import change_values
+from kingbus.setup.folder.contents import change_values
 from kingbus.setup.folder.folder import Folder, parse_keys
 from kingbus.setup.folder.site import RELAY_ONLY, Account, Node, SetupError, Site, is_plain_host, next_revision
 from kingbus.setup.install.delivery import RECORD, Delivery

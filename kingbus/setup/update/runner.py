@@ -1,10 +1,14 @@
 """Reads the running site, checks the wishes against it, and builds the new folder. Nothing is written.
 
 The folder takes over what the operator has changed at the running nodes.
+
+The servers' files of `my.cnf` lines are brought up to date. Such a file only grows. It may have been copied to its
+server, where the lines that are in effect must stay.
 """
 
+import itertools
 import socket
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -16,6 +20,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from kingbus import __version__
 from kingbus.base.api_types import AtRestData
 from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
+from kingbus.base.inputs.addresses import Address
 from kingbus.base.security.authority import CA_COMMON_NAME_PREFIX
 from kingbus.daemon.config import parse_text
 from kingbus.failover.readiness.candidates import Disputed, list_candidate_warnings
@@ -24,19 +29,20 @@ from kingbus.failover.shared.unlogged import read_hosts
 from kingbus.mysql.servers.server import OperatorAccount
 from kingbus.setup.folder import templates
 from kingbus.setup.folder.bundle import NODE_CONFIG, RELAY_ONLY, Bundle
-from kingbus.setup.folder.config_text import format_config, parse_config
-from kingbus.setup.folder.contents import format_reserve
+from kingbus.setup.folder.contents import format_config, format_reserve, parse_config
 from kingbus.setup.folder.folder import Folder, begin_renewal, finish_renewal
 from kingbus.setup.folder.site import PROXY_FILE, Changes, Node, SetupError, Site, next_revision
 from kingbus.setup.install.machine import DISABLE_GUARD_COMMAND
 from kingbus.setup.prepare import server_steps, settings
-from kingbus.setup.running import checks, members, proxies, servers
+from kingbus.setup.prepare.server_steps import describe_after_step
+from kingbus.setup.prepare.survey import Server
+from kingbus.setup.prepare.topology import names_of
+from kingbus.setup.running import checks, members, servers
 from kingbus.setup.running.accounts import AccountState
 from kingbus.setup.running.members import Member
 from kingbus.setup.running.nodes import SiteNodes
 from kingbus.setup.running.state import ClusterState, ServerState, SiteState, read_cluster, read_site
 from kingbus.setup.running.steps import Action
-from kingbus.setup.update import option_files
 from kingbus.setup.update.recovery import format_fetch_command
 from kingbus.setup.update.wishes import Wishes, call_off_failover, revise
 
@@ -98,11 +104,11 @@ class Update:
         servers.require_retirable(site, state, seeds)
         node_steps = members.plan_members(site.changes, cluster.members, moves_replicas=not site.kind.has_one_server)
         joining = [each.address for each in node_steps if each.action is Action.JOIN]
-        needs = [] if site.kind.has_one_server else list(option_files.list_needs(site, state, primary, seeds))
+        needs = [] if site.kind.has_one_server else list(list_needs(site, state, primary, seeds))
         folder = replace(
             before,
             site=_with_facts(site, state, primary, seeds),
-            option_files={} if site.kind.has_one_server else option_files.build_files(before, site, needs),
+            option_files={} if site.kind.has_one_server else build_option_files(before, site, needs),
         )
         folder, unknown = self._take_over(folder, cluster, primary)
         if unknown and (joining or given is not self._saved):
@@ -121,7 +127,7 @@ class Update:
         surveys = [each.survey for each in state.servers]
         steps = list(server_steps.list_steps(new, files, surveys))
         if self._saved and cluster.is_armed:
-            steps += option_files.list_steps_for_changed_files(self._saved, folder, self._path, surveys)
+            steps += list_steps_for_changed_files(self._saved, folder, self._path, surveys)
         apart = {primary.address, *seeds, *site.changes.retired_servers}
         able = {
             e.address for e in state.servers if servers.may_promote(e, cluster) and not servers.why_aside(e, cluster)
@@ -140,8 +146,8 @@ class Update:
             steps=steps,
             is_ready=not any(each.required for each in new),
             step=_name_step(cluster) if before.site.kind.has_guards and not before.relay_proxy else "",
-            proxies_come_first=any(proxies.list_stranded_proxies(site, cluster)),
-            due_proxies=proxies.ALL_PROXIES if concerns_all else proxies.name_due_proxies(site, cluster),
+            proxies_come_first=any(checks.list_stranded_proxies(site, cluster)),
+            due_proxies=checks.ALL_PROXIES if concerns_all else checks.name_due_proxies(site, cluster),
             installs=[e for e in site.nodes if e.name in joining or self._needs_bundle(e, folder, cluster)],
             notes=[*notes, *_list_notes(given.site, site, state)],
         )
@@ -387,3 +393,57 @@ def has_archive(bundle: Bundle, archive: str) -> bool:
 def encrypts_archive(bundle: Bundle) -> bool:
     archive = parse_text(bundle.files[NODE_CONFIG].decode(errors="replace")).archive
     return archive is not None and archive.encrypt is not None
+
+
+def list_needs(site: Site, state: SiteState, primary: ServerState, seeds: Collection[str]) -> Iterator[settings.Needs]:
+    ours, given = state.cluster.names | names_of([each.survey for each in state.servers]), set[int]()
+    for server in state.servers:
+        if server.address in seeds:
+            taken, number = servers.find_taken_ids(server, state), server.facts.server_id
+            if number in taken:
+                # Above the others if possible, because lower ones may be those of retired servers.
+                first = max(each for each in taken if each < 1 << 30)
+                number = next(each for each in itertools.count(first) if each not in taken | given)
+                given.add(number)
+            yield settings.assess_empty(server.survey, primary.survey, server_id=number)
+        elif Address.parse(server.address) in site.servers:
+            yield settings.assess_server(server.survey, primary.survey, ours)
+
+
+def build_option_files(before: Folder, site: Site, found: Sequence[settings.Needs]) -> dict[str, str]:
+    files = {
+        site.cnf_file(server, after=after): before.option_files.get(before.site.cnf_file(server, after=after), "")
+        for server in site.servers
+        if server in before.site.servers
+        for after in (False, True)
+    }
+    for needs in found:
+        for after, lacked, text in ((False, needs.before, needs.before_cnf()), (True, needs.after, needs.after_cnf())):
+            if lacked:
+                name = site.cnf_file(Address.parse(needs.server.address), after=after)
+                files[name] = merge_option_file(files.get(name, ""), text)
+    return {name: text for name, text in files.items() if text}
+
+
+def list_steps_for_changed_files(before: Folder, now: Folder, path: Path, site: Sequence[Server]) -> Iterator[str]:
+    """Say how the servers that are in use get new lines for their next start."""
+    for server in site:
+        name = now.site.cnf_file(Address.parse(server.address), after=True)
+        has_changed = now.option_files.get(name) not in {None, before.option_files.get(name)}
+        if has_changed and server.address not in now.site.changes.new_servers:
+            yield describe_after_step(server, str(path / name), site)
+
+
+def merge_option_file(kept: str, wanted: str) -> str:
+    """Add the options of `wanted` that `kept` lacks, each after its comment."""
+    if not kept:
+        return wanted
+    lines, comment = kept.splitlines(), []
+    for line in wanted.splitlines():
+        if line.startswith("#"):
+            comment = [line]
+        elif line and line not in lines:
+            name = line.partition("=")[0].strip()
+            lines = [*(each for each in lines if each.partition("=")[0].strip() != name), *comment, line]
+            comment = []
+    return "".join(f"{line}\n" for line in lines)

@@ -9,7 +9,7 @@ import pytest
 
 from kingbus.base.security.secrets import Secret
 from kingbus.failover.rejoin import own_log
-from kingbus.failover.rejoin.confirmation import reasons_commits_may_be_confirmed
+from kingbus.failover.rejoin.own_log import reasons_commits_may_be_confirmed
 from kingbus.failover.rejoin.sets import SharedAndUnreplicatedGtids
 from kingbus.failover.shared.upstreams import executed_at
 from kingbus.mysql.servers.read_facts import look

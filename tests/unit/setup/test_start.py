@@ -8,7 +8,7 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.log_heads import Head, PrimaryLog
-from kingbus.setup.apply.start import Start, choose_start, count_bytes_after
+from kingbus.setup.prepare.start import Start, choose_start, count_bytes_after
 
 UUID = "11111111-1111-1111-1111-111111111111"
 NOW, MB = 10_000_000, 1 << 20

@@ -18,10 +18,10 @@ from kingbus.setup.folder import contents, folder_files, templates
 from kingbus.setup.folder.bundle import GUARD_ENVIRONMENT, NODE_CONFIG
 from kingbus.setup.folder.folder import Folder
 from kingbus.setup.folder.site import Node, SetupError
+from kingbus.setup.running.checks import list_stranded_proxies, name_due_proxies
 from kingbus.setup.running.members import Member
-from kingbus.setup.running.proxies import list_stranded_proxies, name_due_proxies
 from kingbus.setup.running.state import ClusterState
-from kingbus.setup.update import option_files, runner
+from kingbus.setup.update import runner
 from kingbus.setup.update.recovery import recover
 from kingbus.setup.update.wishes import Wishes, revise
 
@@ -183,7 +183,7 @@ def test_reserve_archive_and_authority_follow_the_nodes():
 
 
 def test_an_option_file_keeps_the_lines_that_are_in_effect():
-    merged = option_files.merge(
+    merged = runner.merge_option_file(
         "[mysqld]\nlog_bin = binlog\nserver_id = 4\n", "# title\n[mysqld]\n# why\nserver_id = 5\n"
     )
     assert merged == "[mysqld]\nlog_bin = binlog\n# why\nserver_id = 5\n"

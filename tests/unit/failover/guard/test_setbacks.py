@@ -4,8 +4,7 @@ import math
 from dataclasses import replace
 from typing import Any
 
-from kingbus.failover.guard.setbacks import MEMORY_SECONDS, Setbacks, find_trouble
-from kingbus.failover.guard.takeover import may_interrupt_promoter
+from kingbus.failover.guard.takeover import MEMORY_SECONDS, Setbacks, find_trouble, may_interrupt_promoter
 from kingbus.relay.source.choice.ranking import PromotionAssessment, rank_for_failover
 
 A, B, C = (PromotionAssessment(verdict="ready", address=each, seconds_behind=0) for each in "abc")

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.failover.rejoin.confirmation import (
+from kingbus.failover.rejoin.own_log import (
     UnreplicatedCommitCollector,
     UnreplicatedCommitsPerUptime,
     reasons_commits_may_be_confirmed,

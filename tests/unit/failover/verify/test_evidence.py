@@ -1,6 +1,6 @@
 """Repeated reads of two servers decide whether a row is equal or different."""
 
-from kingbus.failover.verify.evidence import SAMPLES_TO_PROVE_DIFFERENCE, RowDifferenceEvidence
+from kingbus.failover.verify.tables import SAMPLES_TO_PROVE_DIFFERENCE, RowDifferenceEvidence
 
 KEY = "row"
 

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import trio
 
-from kingbus.failover.shared.exit_notice import RELAY_SILENCE_SECONDS
+from kingbus.failover.channel.locks import RELAY_SILENCE_SECONDS
 from kingbus.relay.source.reach.monitor import SourceProbeRpc
 from kingbus.relay.source.reach.outages import LEADERLESS_OUTAGE_SECONDS, LeaderlessPeriodTracker
 
