@@ -8,5 +8,4 @@
 | `file_stream` | archived files as batches, and reading their large events again |
 | `backup_lists` | backups and filtered replicas, copied to the archive |
 | `verify` | checks of an archive |
-| `writers` | whether a cluster has written to an archive |
 """

@@ -6,6 +6,7 @@ depend on where the file's bytes come from.
 
 import hashlib
 from collections.abc import Awaitable, Callable
+from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 from kingbus.archive.errors import ArchiveObjectConflictError, ArchiveStorageError, DamagedObjectError
@@ -24,17 +25,18 @@ object.
 """
 
 
+@dataclass(eq=False, repr=False)
 class FileUpload:
     """Uploads one binlog file. `read(n)` returns up to n further bytes of the file."""
 
-    def __init__(
-        self, store: Store, runner: ThreadRunner, row: FileRow, *, size: int, read: Callable[[int], Awaitable[bytes]]
-    ) -> None:
-        self._store = store
-        self._runner = runner
-        self._row = row
-        self._size = size
-        self._read = read
+    store: Store
+    runner: ThreadRunner
+    row: FileRow
+    _: KW_ONLY
+    size: int
+    read: Callable[[int], Awaitable[bytes]]
+
+    def __post_init__(self) -> None:
         self.has_stored_part = False
         self._sum = hashlib.sha256()
         self._chunks: list[int] = []
@@ -52,35 +54,35 @@ class FileUpload:
         `may_go_on` is called before each chunk; if it returns False, stop and return None. `note_progress` is told how
         much of the file has been read.
         """
-        key = object_key_for_binlog_file(self._row.served_name, compression)
-        there = await self._runner(self._store.size, key)
+        key = object_key_for_binlog_file(self.row.served_name, compression)
+        there = await self.runner(self.store.size, key)
         target: Upload = (
-            _ExistingObjectComparison(self._store, key)
+            _ExistingObjectComparison(self.store, key)
             if there is not None
-            else await self._runner(self._store.start_upload, key)
+            else await self.runner(self.store.start_upload, key)
         )
-        for at in range(0, self._size, CHUNK_BYTES):
+        for at in range(0, self.size, CHUNK_BYTES):
             if not may_go_on():
                 return None
-            data = await self._read(min(CHUNK_BYTES, self._size - at))
+            data = await self.read(min(CHUNK_BYTES, self.size - at))
             note_progress(at + len(data))
-            await self._runner(self._compress_and_queue_chunk, data, compression)
+            await self.runner(self._compress_and_queue_chunk, data, compression)
             while sum(map(len, self._unsent)) >= PART_BYTES:
                 await self._upload_part_in_thread(target)
         if self._unsent:
             await self._upload_part_in_thread(target)
         file = ArchivedFile(
-            row=self._row,
-            size=self._size,
+            row=self.row,
+            size=self.size,
             sha256=self._sum.hexdigest(),
-            gtids_before=GtidSet.decode(self._row.previous_gtids),
+            gtids_before=GtidSet.decode(self.row.previous_gtids),
             after=after,
             compression=compression,
             stored_chunk_sizes=tuple(self._chunks),
             chunk_crcs=tuple(self._crcs),
         )
         try:
-            await self._runner(target.finish)
+            await self.runner(target.finish)
         except ArchiveObjectConflictError:
             # The object appeared during this upload, perhaps because a previous Raft leader finished uploading the same
             # file. That is no error if the content is identical.
@@ -93,13 +95,13 @@ class FileUpload:
         """Return whether the object that already exists in the archive has the same size and SHA-256 as the binlog file
         that `file` describes.
         """
-        if await self._runner(self._store.size, file.key) != sum(file.stored_chunk_sizes):
+        if await self.runner(self.store.size, file.key) != sum(file.stored_chunk_sizes):
             return False
         found = hashlib.sha256()
         try:
             for number in range(len(file.stored_chunk_sizes)):
-                chunk = await self._runner(file.read_chunk, self._store, number)
-                await self._runner(found.update, chunk)
+                chunk = await self.runner(file.read_chunk, self.store, number)
+                await self.runner(found.update, chunk)
         except DamagedObjectError:
             return False
         return found.hexdigest() == file.sha256
@@ -112,7 +114,7 @@ class FileUpload:
         self._unsent.append(packed)
 
     async def _upload_part_in_thread(self, target: Upload) -> None:
-        metrics.ARCHIVE_UPLOADED_BYTES_TOTAL.inc(await self._runner(self._upload_next_part, target))
+        metrics.ARCHIVE_UPLOADED_BYTES_TOTAL.inc(await self.runner(self._upload_next_part, target))
         self.has_stored_part = True
 
     def _upload_next_part(self, target: Upload) -> int:
@@ -126,9 +128,9 @@ class FileUpload:
         return len(part) if target.put(part) else 0
 
     async def _verify_stored_size(self, key: str) -> None:
-        size, expected = await self._runner(self._store.size, key), sum(self._chunks)
+        size, expected = await self.runner(self.store.size, key), sum(self._chunks)
         if size != expected:
-            raise DamagedObjectError(f"{key} in {self._store.display_location} has {size} bytes, not {expected}")
+            raise DamagedObjectError(f"{key} in {self.store.display_location} has {size} bytes, not {expected}")
 
 
 class _ExistingObjectComparison:

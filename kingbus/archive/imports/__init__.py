@@ -2,7 +2,7 @@
 
 | module | contains |
 |---|---|
-| `files`, `scan` | finds and opens the files, and reads what each contains |
-| `sequence` | checks that they follow each other |
+| `files` | finds and opens the files |
+| `sequence` | reads what each contains, and checks that they follow each other |
 | `writer` | copies them into the store |
 """

@@ -32,8 +32,7 @@ from kingbus.archive.files.pieces import (
 )
 from kingbus.archive.files.verify import find_catalogue_faults
 from kingbus.archive.imports.files import ImportRefusedError, compare_stream_lengths
-from kingbus.archive.imports.scan import ScannedBinlogFile
-from kingbus.archive.imports.sequence import diff_previous_gtids
+from kingbus.archive.imports.sequence import ScannedBinlogFile, diff_previous_gtids
 from kingbus.archive.store import Store
 from kingbus.base.pb.command_pb2 import ReceiverSession
 from kingbus.base.texts import quote_shell_word

@@ -1,10 +1,19 @@
-"""Keeps an empty node from founding a cluster while its archive holds the log of an earlier one."""
+"""Keeps an empty node from founding a cluster while its archive holds the log of an earlier one.
+
+It finds out whether a cluster has written to the archive. Files from `kingbus archive import` name no cluster.
+"""
+
+from enum import Enum, auto
 
 import trio
 
-from kingbus.archive.errors import ArchiveError
-from kingbus.archive.files.writers import ClusterTraces, find_cluster_traces
+from kingbus.archive.errors import ArchiveEncryptionKeyError, ArchiveError, DamagedObjectError
+from kingbus.archive.files.archived_file import CATALOGUE_OBJECT_KEY_PREFIX
+from kingbus.archive.files.backup_lists import find_backup_list_keys
+from kingbus.archive.files.catalogue import ArchivedFileCatalogue
+from kingbus.archive.files.pieces import PARTIAL_UPLOADS_KEY_PREFIX
 from kingbus.archive.node.wiring import create_archive_store
+from kingbus.archive.store import Store
 from kingbus.base import log
 from kingbus.base.texts import quote_shell_word
 from kingbus.base.threads import BlockingCallRunner
@@ -68,3 +77,30 @@ def _describe_obstacle(options: NodeOptions, traces: ClusterTraces, failure: str
         return None
     text = f"this node has an empty data directory, and founds no cluster: the archive {place} {fact}"
     return Wait(kind=WaitKind.ARCHIVE, text=text, action=action)
+
+
+class ClusterTraces(Enum):
+    """What a cluster has left in an archive."""
+
+    NONE = auto()
+    BACKUP_LIST = auto()
+    """Only its list of backups, so there is nothing to restore."""
+    BINLOGS = auto()
+
+
+def find_cluster_traces(store: Store) -> ClusterTraces:
+    """Look at the archive without writing to it. Blocks, and raises ArchiveError if it cannot be listed."""
+    if store.names(PARTIAL_UPLOADS_KEY_PREFIX):
+        return ClusterTraces.BINLOGS
+    entries = [key for key in store.names(CATALOGUE_OBJECT_KEY_PREFIX) if key.endswith(".json")]
+    if find_backup_list_keys(store):
+        return ClusterTraces.BINLOGS if entries else ClusterTraces.BACKUP_LIST
+    return ClusterTraces.BINLOGS if entries and not _is_imported(store, max(entries)) else ClusterTraces.NONE
+
+
+def _is_imported(store: Store, key: str) -> bool:
+    try:
+        origin = ArchivedFileCatalogue(store).read_entry(key).origin
+    except ArchiveEncryptionKeyError, DamagedObjectError:
+        return False
+    return origin.is_imported and not origin.relay_identity_seed

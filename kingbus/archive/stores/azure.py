@@ -18,6 +18,7 @@ import re
 import threading
 from collections.abc import Callable, Collection
 from copy import copy
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from io import BytesIO
 from pathlib import Path
@@ -310,6 +311,7 @@ def _explain_refusal(status: int, code: str, login: Login) -> tuple[str, str]:
     return _CAUSES_AND_HINTS.get(code) or (_THROTTLED if status == 429 else ("the store refused the request", ""))
 
 
+@dataclass(eq=False, repr=False)
 class AzureClientProvider:
     """Provides the SDK's client for one container. Callers must not keep it, because a renewed login replaces it.
 
@@ -317,11 +319,12 @@ class AzureClientProvider:
     for the store; it does not apply to the service that an identity gets its tokens from.
     """
 
-    def __init__(self, container: str, endpoint: str, credentials_file: Path | None, ca: Path | None) -> None:
-        self._container = container
-        self._endpoint = endpoint
-        self._credentials_file = credentials_file
-        self._ca = ca
+    container: str
+    endpoint: str
+    credentials_file: Path | None
+    ca: Path | None
+
+    def __post_init__(self) -> None:
         self._lock = threading.Lock()
         self._current: tuple[ContainerClient, Login] | None = None
         self._working_url = ""
@@ -354,12 +357,12 @@ class AzureClientProvider:
 
     def _read_login(self) -> Login:
         text = None
-        if self._credentials_file is not None:
+        if self.credentials_file is not None:
             try:
-                text = read_normalized_text_file(self._credentials_file, CREDENTIALS_FILE_BYTES_MAX)
+                text = read_normalized_text_file(self.credentials_file, CREDENTIALS_FILE_BYTES_MAX)
             except TextFileError as error:
                 raise ArchiveStorageError(f"archive.credentials-file cannot be read: {error}") from None
-        login = choose_login(self._endpoint, text, os.environ)
+        login = choose_login(self.endpoint, text, os.environ)
         if self._working_url not in ("", login.url):
             raise ArchiveStorageError("archive.credentials-file names another account, which takes a restart")
         return login
@@ -373,16 +376,16 @@ class AzureClientProvider:
         transport = _Transport(
             connection_timeout=CONNECT_SECONDS_MAX,
             read_timeout=READ_SECONDS_MAX,
-            connection_verify=True if self._ca is None else str(self._ca),
+            connection_verify=True if self.ca is None else str(self.ca),
             connection_data_block_size=1 << 18,
         )
-        if self._ca is not None:
+        if self.ca is not None:
             transport.open()
             retries = transport.session.get_adapter("https://").max_retries
             transport.session.mount("https://", PrivateAuthorityAdapter(max_retries=retries))
         return ContainerClient(
             login.url,
-            self._container,
+            self.container,
             credential,
             transport=transport,
             retry_policy=LinearRetry(

@@ -421,6 +421,7 @@ def _s3_error_code(error: ClientError) -> str:
     return str(code or error.response.get("ResponseMetadata", {}).get("HTTPStatusCode", ""))
 
 
+@dataclass(eq=False, repr=False)
 class S3ClientProvider:
     """Provides the AWS SDK's clients for one store. An empty `endpoint` means Amazon S3.
 
@@ -436,14 +437,13 @@ class S3ClientProvider:
     `AWS_CA_BUNDLE`.
     """
 
-    def __init__(
-        self, endpoint: str, region: str, access_key: Secret, secret_key: Secret, ca: Path | None = None
-    ) -> None:
-        self._ca = ca
-        self._endpoint = endpoint
-        self._region = region
-        self._access_key = access_key
-        self._secret_key = secret_key
+    endpoint: str
+    region: str
+    access_key: Secret
+    secret_key: Secret
+    ca: Path | None = None
+
+    def __post_init__(self) -> None:
         self._lock = threading.Lock()
         self._session: Any = None
         self._loader: Any = None
@@ -477,7 +477,7 @@ class S3ClientProvider:
         """Create a boto3 session if there is none yet, or if the AWS credentials or config file has changed."""
         # Check the AWS credentials and config files for changes before boto3 reads them. If a file changes in between,
         # the next request then notices the change.
-        files = [] if self._access_key else stat_aws_config_files()
+        files = [] if self.access_key else stat_aws_config_files()
         is_current = files == self._files_read and time.monotonic() < self._reread_at
         if self._session is not None and is_current:
             return
@@ -504,19 +504,19 @@ class S3ClientProvider:
         # slow to parse.
         self._loader = self._loader or core.get_component("data_loader")
         core.register_component("data_loader", self._loader)
-        session = boto3.session.Session(botocore_session=core, region_name=self._region)
-        if not self._access_key and session.get_credentials() is None:
+        session = boto3.session.Session(botocore_session=core, region_name=self.region)
+        if not self.access_key and session.get_credentials() is None:
             raise NoCredentialsError
         return session
 
     def _new_client(self, connect_seconds: float) -> Any:
         keys: dict[str, str] = {}
-        if self._access_key:
-            keys = {"aws_access_key_id": self._access_key.reveal(), "aws_secret_access_key": self._secret_key.reveal()}
+        if self.access_key:
+            keys = {"aws_access_key_id": self.access_key.reveal(), "aws_secret_access_key": self.secret_key.reveal()}
         return self._session.client(
             "s3",
-            endpoint_url=self._endpoint or None,
-            verify=None if self._ca is None else str(self._ca),
+            endpoint_url=self.endpoint or None,
+            verify=None if self.ca is None else str(self.ca),
             **keys,
             config=Config(
                 connect_timeout=connect_seconds,

@@ -63,12 +63,6 @@ _LOOKUP_SQL_OVERHEAD_CHARS_PER_ROW: Final = 40
 restored server. Used to keep each query below its size limit.
 """
 
-TableDecoderLookup = Callable[[str, QualifiedTableName, bytes], tuple[TableStructure, TableRowLiteralDecoder] | None]
-"""The type of a function that finds how to decode a row event. The function takes the transaction's GTID, the table's
-name and the TABLE_MAP event. It returns the table's definition on the restored server and a row decoder, or None if the
-table is to be ignored.
-"""
-
 
 def find_oldest_transactions(history: StoredBinlogApiClient, gtids: GtidSet) -> list[BinlogSearchResult]:
     """Search the relay's binlog for the oldest transactions of `gtids`, and return up to `SAMPLED_TRANSACTIONS_MAX` of
@@ -112,7 +106,7 @@ class RecoveredRowsCheck:
         tables = _RenamedTableResolver(
             self.target, found, DdlTimeline(), lambda table: compares_rows and self.wanted(table)
         )
-        with closing(UnwantedRowChangeCollector(tables.find_table_and_decoder)) as touched:
+        with closing(UnwantedRowChangeCollector(tables)) as touched:
             self.history.stream_transactions(found, touched)
             yield from self._warn_of_emptied_tables(touched)
             for structure in touched.structures.values():
@@ -143,7 +137,7 @@ class RecoveredRowsCheck:
             )
         tables = _RenamedTableResolver(target, found, timeline, self.wanted)
         present = set(filter(self.wanted, target.list_user_tables()))
-        with closing(UnwantedRowChangeCollector(tables.find_table_and_decoder)) as touched:
+        with closing(UnwantedRowChangeCollector(tables)) as touched:
             history.stream_transactions(found, touched)
             yield from self._warn_of_emptied_tables(touched)
             for structure in touched.structures.values():
@@ -353,7 +347,7 @@ class UnwantedRowChangeCollector(TransactionReader):
     Pass the oldest transaction first. The methods raise MalformedEventError and sqlite3.Error.
     """
 
-    def __init__(self, decoder_of: TableDecoderLookup) -> None:
+    def __init__(self, tables: _RenamedTableResolver) -> None:
         super().__init__()
         self.structures: dict[QualifiedTableName, TableStructure] = {}
         self.unread: dict[QualifiedTableName, str] = {}
@@ -372,7 +366,7 @@ class UnwantedRowChangeCollector(TransactionReader):
         """The foreign keys whose parent table lost rows through an unwanted DELETE, directly or by ON
         DELETE CASCADE.
         """
-        self._decoder_of = decoder_of
+        self._tables = tables
         self._altered: set[QualifiedTableName] = set()
         self._first_gtids: dict[QualifiedTableName, str] = {}
         self._why_blind = ""
@@ -464,7 +458,7 @@ class UnwantedRowChangeCollector(TransactionReader):
         if table in self.unread or any(map(table.may_be_same_table, self._altered)):
             return
         try:
-            if found := self._decoder_of(self.gtid, table, table_map):
+            if found := self._tables.find_table_and_decoder(self.gtid, table, table_map):
                 structure, decoder = found
                 self._store_row_changes(structure, *decoder.decode_row_events([event]))
         except NotReproducibleInSqlError as error:

@@ -80,16 +80,12 @@ def skip_undecodable_altered_columns(
 
 
 def check_altered_columns_decodable(
-    session: Session,
-    structure: TableStructure,
-    mistake: UnwantedTransactions,
-    later: LaterChangeCollector,
-    decoders: RowDecoderCache,
+    session: Session, structure: TableStructure, later: LaterChangeCollector, decoders: RowDecoderCache
 ) -> None:
     """Raise UndoRefusedError if a value that the undo must write or search for cannot be decoded reliably, because the
     column was altered since and the binlog lacks its former definition, such as its signedness.
     """
-    table, in_place = structure.table, dict[int, bool]()
+    table, mistake, in_place = structure.table, later.mistake, dict[int, bool]()
     for runs in (
         group_by_table_map(mistake.iter_row_event_groups(table))
         if mistake.schema_history(table).changes_columns
@@ -98,7 +94,7 @@ def check_altered_columns_decodable(
         decoder = decoders.decoder_for_table_map(table, runs[0].table_map_event, runs[0].ddl_position)
         for unknown in decoder.unknown_definitions:
             if (point := unknown.first_altering_step.history_position) not in in_place:
-                in_place[point] = _alter_kept_stored_values(session, structure, mistake, later, point)
+                in_place[point] = _alter_kept_stored_values(session, structure, later, point)
         if not (
             doubts := [
                 it for it in decoder.unknown_definitions if not in_place[it.first_altering_step.history_position]
@@ -139,14 +135,15 @@ def find_unconverted_columns(
 
 
 def _alter_kept_stored_values(
-    session: Session, structure: TableStructure, mistake: UnwantedTransactions, later: LaterChangeCollector, point: int
+    session: Session, structure: TableStructure, later: LaterChangeCollector, point: int
 ) -> bool:
     """Tell whether the server proves that the table was not rewritten by the DDL statement with index `point`, or by
     any later statement.
 
     An ALTER TABLE that does not rewrite the table cannot have changed its stored values.
     """
-    table, history = structure.table, mistake.schema_history(structure.table)
+    table, mistake = structure.table, later.mistake
+    history = mistake.schema_history(table)
     if _table_id_predates_ddl(session, table, mistake.timeline, point):
         return True
     # The table counts as unwritten since the ALTER TABLE only if, among other conditions, no column was added, dropped

@@ -132,12 +132,12 @@ class UndoPlanner:
                 text = f"{table} was created or altered since, and the log does not show how"
                 does = "goes on, if you know that its columns and their order are the same"
                 self.plan.log_hazards.append(hazards.UndoHazard(text, hazards.ASSUME_UNALTERED_OPTION, does))
-        decoders = self._add_tables_to_plan(catalogue, structures, mistake, later)
+        decoders = self._add_tables_to_plan(catalogue, structures, later)
         for structure in structures:
             self._doubt(
                 *check_renamed_table_not_copied(session, catalogue, structure, mistake.schema_history(structure.table))
             )
-            check_altered_columns_decodable(session, structure, mistake, later, decoders)
+            check_altered_columns_decodable(session, structure, later, decoders)
         since = LaterChanges(session, self.plan, history, mistake, decoders, own=selected, others=others)
         self.plan.suspected_migrations = since.find()
         report.transactions_since, report.counted_all = since.count_transactions()
@@ -152,16 +152,12 @@ class UndoPlanner:
         later = LaterChangeCollector(mistake, structures)
         later.is_whole = self.plan.undoes_latest_transactions = True
         self.plan.undo_event_bytes = self.plan.total_event_bytes = mistake.spool.size
-        self._add_tables_to_plan(catalogue, structures, mistake, later)
+        self._add_tables_to_plan(catalogue, structures, later)
 
     def _add_tables_to_plan(
-        self,
-        catalogue: SchemaReader,
-        structures: Sequence[TableStructure],
-        mistake: UnwantedTransactions,
-        later: LaterChangeCollector,
+        self, catalogue: SchemaReader, structures: Sequence[TableStructure], later: LaterChangeCollector
     ) -> RowDecoderCache:
-        session, report = self._session, self._report
+        session, report, mistake = self._session, self._report, later.mistake
         self.plan.schema_reader = catalogue
         decoders = RowDecoderCache(
             _read_columns_by_table(catalogue, structures, later), mistake.timeline, is_mariadb=session.is_mariadb
@@ -169,7 +165,7 @@ class UndoPlanner:
         for structure in structures:
             skip_undecodable_altered_columns(mistake, structure, decoders)
         for number, structure in enumerate(reversed(structures)):
-            logged = TableChangeDecoder(mistake, later, structure, decoders, session.query_rows, self._options.limit)
+            logged = TableChangeDecoder(later, structure, decoders, session.query_rows, self._options.limit)
             self.plan.tables.append(TableUndo(session, logged, number, self.checks.check_hazards_accepted))
             report.triggers += [
                 f"trigger {trigger.name} on {trigger.kind.upper()} of {structure.table}"

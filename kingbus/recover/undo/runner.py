@@ -7,6 +7,7 @@ A dry run compares the rows without locking them, and predicts the outcome witho
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -54,32 +55,29 @@ _FOREIGN_KEY_PASSES_MAX: Final = 20
 REQUEST_SECONDS_MAX: Final = 5.0
 
 
+@dataclass(eq=False, repr=False)
 class TransactionUndoRunner:
     """Reverts the row changes of selected transactions on a database server, and records the results in `report`.
 
     Let `planner` fill in the plan before `run`. After an error the caller must close the session, which rolls back any
     changes.
+
+    `before_commit` is called before COMMIT, once the report has all warnings.
     """
 
-    def __init__(
-        self,
-        session: Session,
-        options: UndoOptions,
-        report: UndoReport,
-        before_commit: Callable[[], None] = lambda: None,
-    ) -> None:
-        """Set up the undo. `before_commit` is called before COMMIT, once the report has all warnings."""
-        self._before_commit = before_commit
-        self._session = session
-        self._options = options
-        self._report = report
-        self.planner = UndoPlanner(session, options, report)
+    session: Session
+    options: UndoOptions
+    report: UndoReport
+    before_commit: Callable[[], None] = lambda: None
+
+    def __post_init__(self) -> None:
+        self.planner = UndoPlanner(self.session, self.options, self.report)
         self._plan, self._checks = self.planner.plan, self.planner.checks
         self._is_changed = False
 
     def run(self, bar: ProgressBarUpdate) -> None:
         """Revert the selected transactions, or only report the expected effects if this is a dry run."""
-        report, migrations = self._report, self._plan.suspected_migrations
+        report, migrations = self.report, self._plan.suspected_migrations
         # Write the file of restored rows that a later data migration missed before the undo begins, so that no row
         # locks are held while the file is written.
         if migrations:
@@ -105,7 +103,7 @@ class TransactionUndoRunner:
         report.exact = not (report.warnings or report.rows_changed_since_count)
 
     def _apply_or_preview_undo(self, bar: ProgressBarUpdate) -> None:
-        session, report, options = self._session, self._report, self._options
+        session, report, options = self.session, self.report, self.options
         # A dry run uses READ COMMITTED, because INSERT ... SELECT then reads a snapshot and does not lock the rows that
         # it reads.
         level = "REPEATABLE READ" if options.applies_changes else "READ COMMITTED"
@@ -164,12 +162,12 @@ class TransactionUndoRunner:
 
         No transaction is begun, because it would hold the tables' metadata locks until it ends.
         """
-        report, tables = self._report, self._plan.tables
+        report, tables = self.report, self._plan.tables
         warnings = list(report.warnings)
         for generation in range(_FOREIGN_KEY_PASSES_MAX):
             report.tables, report.warnings = [], list(warnings)
             self._compare_all_tables(bar, locks=False)
-            preview = DryRunConstraintChecker(self._session, tables, generation)
+            preview = DryRunConstraintChecker(self.session, tables, generation)
             if not preview.skip_foreign_key_conflicts():
                 break
         else:
@@ -187,7 +185,7 @@ class TransactionUndoRunner:
         )
 
     def _attempt_undo_transaction(self, bar: ProgressBarUpdate) -> None:
-        report = self._report
+        report = self.report
         warnings = list(report.warnings)
         for generations_left in reversed(range(_FOREIGN_KEY_PASSES_MAX)):
             report.tables, report.warnings = [], list(warnings)
@@ -222,7 +220,7 @@ class TransactionUndoRunner:
         for mark in (RowSkipReason.NEEDED, RowSkipReason.ORPHANED):
             tied = {work: work.find_foreign_key_conflicts(mark) for work in self._plan.tables}
             if any(tied.values()):
-                self._session.run("ROLLBACK")
+                self.session.run("ROLLBACK")
                 for work, numbers in tied.items():
                     work.mark_rows_as_skipped(numbers, mark)
                 return True
@@ -231,8 +229,8 @@ class TransactionUndoRunner:
     def _compare_all_tables(self, bar: ProgressBarUpdate, *, locks: bool) -> None:
         bar(total=len(self._plan.tables) * (3 if locks else 1), completed=0)
         for work in _iterate_with_progress(bar, "comparing", self._plan.tables):
-            self._report.tables.append(work.compare_rows_with_binlog(locks=locks, limit=self._options.limit))
-        self._report.unchecked = [
+            self.report.tables.append(work.compare_rows_with_binlog(locks=locks, limit=self.options.limit))
+        self.report.unchecked = [
             f"whether rows of {work.structure.table} have changed since or are undone already: it has "
             "no key, and a scan takes too long"
             for work in self._plan.tables
@@ -243,7 +241,7 @@ class TransactionUndoRunner:
     def _change_and_verify_rows(self, bar: ProgressBarUpdate) -> None:
         # Disable foreign key checks while restoring rows, because circular foreign keys allow no valid order of tables,
         # and the undo's statements must not cascade. The keys are verified afterwards.
-        self._session.run("SET foreign_key_checks = 0")
+        self.session.run("SET foreign_key_checks = 0")
         self._is_changed = False
         works = {work.structure.table: work for work in reversed(self._plan.tables)}
         structures = triggers.sort_tables_by_trigger_writes([work.structure for work in works.values()])
@@ -256,7 +254,7 @@ class TransactionUndoRunner:
         }
         assert self._plan.schema_reader is not None
         keys = triggers.find_keys_triggers_may_violate(self._plan.schema_reader.foreign_keys, fired)
-        orphans = {key: self._session.query_rows(count_orphan_rows_sql(key))[0][0] for key in keys}
+        orphans = {key: self.session.query_rows(count_orphan_rows_sql(key))[0][0] for key in keys}
         self._apply_row_changes(ordered, bar)
         self._is_changed = True
         for work in _iterate_with_progress(bar, "verifying", ordered):
@@ -264,7 +262,7 @@ class TransactionUndoRunner:
             if work in rows_max and (more := work.count_rows() - rows_max[work]) > 0:
                 self._checks.check_rows_added_by_triggers(work, more)
         for key, count in orphans.items():
-            if self._session.query_rows(count_orphan_rows_sql(key))[0][0] > count:
+            if self.session.query_rows(count_orphan_rows_sql(key))[0][0] > count:
                 raise UndoRefusedError(
                     f"the triggers that the undo fires would leave child rows without their parent: {key}"
                 )
@@ -273,7 +271,7 @@ class TransactionUndoRunner:
         # Switch from UTC to the server's time zone while restoring rows, because triggers and generated columns may
         # depend on the local date.
         if self._plan.triggers_may_write_rows or any(work.has_time_zone_dependent_column for work in ordered):
-            self._session.run(SET_SERVER_TIME_ZONE_SQL)
+            self.session.run(SET_SERVER_TIME_ZONE_SQL)
         try:
             for work in _iterate_with_progress(bar, "undoing", ordered):
                 work.revert_row_changes(is_disturbed=self._plan.triggers_may_write_rows)
@@ -285,7 +283,7 @@ class TransactionUndoRunner:
                 for work in ordered:
                     work.correct_trigger_changes()
         finally:
-            self._session.run(SET_UTC_TIME_ZONE_SQL)
+            self.session.run(SET_UTC_TIME_ZONE_SQL)
 
     def _triggers_may_add_rows(self, work: TableUndo, fired: Sequence[Trigger]) -> bool:
         """Tell whether triggers may insert extra rows into a table in which the undo inserts or deletes."""
@@ -300,7 +298,7 @@ class TransactionUndoRunner:
 
     def _begin_and_lock_tables(self) -> None:
         """Begin the transaction, and take metadata locks that block DDL on the tables."""
-        session = self._session
+        session = self.session
         session.run("BEGIN")
         for work in self._plan.tables:
             session.query_rows(
@@ -309,7 +307,7 @@ class TransactionUndoRunner:
         self._check_definitions_unchanged()
 
     def _check_definitions_unchanged(self) -> None:
-        catalogue = self._session.create_schema_reader()
+        catalogue = self.session.create_schema_reader()
         for work in self._plan.tables:
             if catalogue.read_undoable_table(work.structure.table) != work.structure:
                 raise KingbusError(f"{work.structure.table} was altered a moment ago", hint="repeat the command")
@@ -326,14 +324,14 @@ class TransactionUndoRunner:
         if any(work.may_rows_be_deleted_again(advance) for work in self._plan.tables):
             return False
         if not all(
-            hazard.override_option in self._options.accepted_risk_options for hazard in self._checks.collect_hazards()
+            hazard.override_option in self.options.accepted_risk_options for hazard in self._checks.collect_hazards()
         ):
             return False
         for work in self._plan.tables:
             work.format_newly_inserted_keys()
-        if not self._options.applies_changes:
+        if not self.options.applies_changes:
             advance = begin_progress_bar_phase(bar, "comparing", self._plan.undo_event_bytes)
-            found = preview_reinsertion(self._session, self._plan.tables, advance)
+            found = preview_reinsertion(self.session, self._plan.tables, advance)
             return found is not None and self._accept_reinsertion(found)
         self._begin_and_lock_tables()
         advance = begin_progress_bar_phase(bar, "undoing", self._plan.undo_event_bytes)
@@ -345,25 +343,25 @@ class TransactionUndoRunner:
         else:
             if self._accept_reinsertion(tables):
                 return True
-        self._session.run("ROLLBACK")
+        self.session.run("ROLLBACK")
         return False
 
     def _accept_reinsertion(self, tables: list[TableUndoReport]) -> bool:
         """Report the fast path's result, or return False if a value or a parent is in doubt."""
         parents = self._list_parent_key_trackers()
         is_in_doubt = any(p.is_in_doubt or p.unread for p in parents)
-        if self._session.warnings or is_in_doubt or self._checks.list_unaccepted_hazards(tables):
+        if self.session.warnings or is_in_doubt or self._checks.list_unaccepted_hazards(tables):
             return False
-        self._report.tables = tables
-        self._report.warnings += self._checks.collect_warnings()
+        self.report.tables = tables
+        self.report.warnings += self._checks.collect_warnings()
         return True
 
     def _commit_undo(self) -> None:
-        self._session.run(*self._options.extra_statements, f"SAVEPOINT `{UNDO_MARKER_SAVEPOINT_NAME}`")
-        self._before_commit()
-        self._report.applied = None
-        self._session.run("COMMIT")
-        self._report.applied = True
+        self.session.run(*self.options.extra_statements, f"SAVEPOINT `{UNDO_MARKER_SAVEPOINT_NAME}`")
+        self.before_commit()
+        self.report.applied = None
+        self.session.run("COMMIT")
+        self.report.applied = True
 
 
 def _iterate_with_progress(bar: ProgressBarUpdate, verb: str, tables: Sequence[TableUndo]) -> Iterable[TableUndo]:

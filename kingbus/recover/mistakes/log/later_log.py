@@ -67,7 +67,7 @@ class LaterChangeCollector:
         """
         self.unread: dict[QualifiedTableName, str] = {}
         """For each table whose later changes could not be read from the binlog, the reason."""
-        self._mistake = mistake
+        self.mistake = mistake
         self._spool = mistake.spool
         self._begun = self._spool.size
         # This list holds offsets in the temporary file of row events. The first marks where the later transactions
@@ -115,8 +115,8 @@ class LaterChangeCollector:
     def _handle_event(self, event: bytes) -> None:
         type_ = event[EVENT_TYPE_OFFSET]
         if type_ in TRANSACTION_START_TYPES:
-            self._is_mistake = event in self._mistake.turns
-            self._turn = self._mistake.turns.get(event, self._turn)
+            self._is_mistake = event in self.mistake.turns
+            self._turn = self.mistake.turns.get(event, self._turn)
             self._begun = self._spool.size
             self._advance_ddl_position(event)
         elif self._is_mistake:
@@ -136,7 +136,7 @@ class LaterChangeCollector:
         # Refuse the undo if this transaction comes before or after different DDL statements in the binlog than the
         # binlog search reported. The search orders transactions from different servers by timestamps, which may be
         # wrong.
-        if self._is_mistake and self._point != self._mistake.points[self._turn]:
+        if self._is_mistake and self._point != self.mistake.points[self._turn]:
             raise UndoRefusedError(
                 "the transactions to undo come from several servers, and the order of these "
                 "transactions and the DDL among them is not certain",

@@ -42,7 +42,6 @@ from kingbus.recover.mistakes.log.changes import (
 )
 from kingbus.recover.mistakes.log.decoders import RowDecoderCache
 from kingbus.recover.mistakes.log.later_log import LaterChangeCollector
-from kingbus.recover.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.recover.mistakes.log.parent_keys import (
     KeyCollationNormalizer,
     ParentKeyReuseDetector,
@@ -70,7 +69,6 @@ class TableChangeDecoder:
 
     def __init__(
         self,
-        mistake: UnwantedTransactions,
         later: LaterChangeCollector,
         structure: TableStructure,
         decoders: RowDecoderCache,
@@ -80,6 +78,7 @@ class TableChangeDecoder:
         """Prepare to decode the row events of the table `structure` for `kingbus recover undo`. `limit` caps how many
         rows that other transactions have inserted since are listed in the undo's report.
         """
+        mistake = self._mistake = later.mistake
         self.structure = structure
         self.use = mistake.uses[structure.table]
         self.is_followed = later.is_whole
@@ -87,7 +86,6 @@ class TableChangeDecoder:
         """If the table has no key, the number of row updates in the transactions to undo.
         `iter_net_changes` sets this number, because it yields each update as two changes.
         """
-        self._mistake = mistake
         self._later = later
         self._decoders = decoders
         oldest = next(mistake.iter_row_event_groups(structure.table))
@@ -152,7 +150,7 @@ class TableChangeDecoder:
         for key in watched:
             places = [self.places[name] for name in key.columns]
             weights = KeyCollationNormalizer([defined[name] for name in key.columns], ask)
-            moves = read_parent_key_changes(key, mistake, later, decoders)
+            moves = read_parent_key_changes(key, later, decoders)
             moves_rows = bool(key.on_update_rule) and not set(key.columns).isdisjoint(structure.key)
             self.parents.append(ParentKeyReuseDetector(key, places, moves, weights, moves_rows=moves_rows))
 

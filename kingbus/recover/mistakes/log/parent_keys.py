@@ -32,7 +32,6 @@ from kingbus.recover.mistakes.log.changes import (
 )
 from kingbus.recover.mistakes.log.decoders import RowDecoderCache
 from kingbus.recover.mistakes.log.later_log import LaterChangeCollector
-from kingbus.recover.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.recover.mistakes.log.spools import RowEventGroup
 
 _KEY_CHANGES_PER_BATCH: Final = 1000
@@ -149,7 +148,7 @@ class ParentKeyChange(NamedTuple):
 
 
 def read_parent_key_changes(
-    key: ForeignKey, mistake: UnwantedTransactions, later: LaterChangeCollector, decoders: RowDecoderCache
+    key: ForeignKey, later: LaterChangeCollector, decoders: RowDecoderCache
 ) -> Iterator[ParentKeyChange]:
     """Yield, in binlog order, each insert, delete or update in the parent table of the foreign key `key` that changed a
     referenced key value.
@@ -161,7 +160,7 @@ def read_parent_key_changes(
     # If a later ALTER TABLE prevents decoding a row event in full, only the referenced key columns are decoded.
     # Remember the DDL positions of such events, to avoid repeating the failed attempt.
     doubtful: set[int] = set()
-    for run, mover in _parent_table_row_events(key, mistake, later):
+    for run, mover in _parent_table_row_events(key, later):
         only = key.referenced_columns if run.ddl_position in doubtful else ()
         try:
             decoder = decoders.decoder_for_table_map(key.parent_table, run.table_map_event, run.ddl_position, only)
@@ -202,7 +201,7 @@ def foreign_key_value_of_row_image(image: SqlLiteralRowImage, places: Sequence[i
 
 
 def _parent_table_row_events(
-    key: ForeignKey, mistake: UnwantedTransactions, later: LaterChangeCollector
+    key: ForeignKey, later: LaterChangeCollector
 ) -> Iterator[tuple[RowEventGroup, KeyChangeOrigin]]:
     """Yield the row events of a foreign key's parent table in binlog order. Each comes with its origin: a transaction
     to undo, an earlier undo, or any other transaction.
@@ -210,6 +209,7 @@ def _parent_table_row_events(
     If the transactions to undo only deleted from the parent table, their events are skipped, because a delete cannot
     give a key value to another row.
     """
+    mistake = later.mistake
     use = mistake.uses.get(key.parent_table)
     own = (
         mistake.iter_row_event_groups(key.parent_table) if use and use.row_change_kinds != {CHANGE_KIND_DELETE} else ()

@@ -14,9 +14,13 @@ from kingbus.archive.commands.encryption import count_objects_per_encryption_key
 from kingbus.archive.errors import ArchiveEncryptionKeyError, ArchiveStorageError, DamagedObjectError
 from kingbus.archive.files.catalogue import ArchivedFileCatalogue
 from kingbus.archive.files.file_upload import PART_BYTES
-from kingbus.archive.stores.cipher import ENCRYPTED_BLOCK_BYTES, ENCRYPTION_HEADER_BYTES, PLAINTEXT_BLOCK_BYTES
 from kingbus.archive.stores.directory import DirectoryStore
-from kingbus.archive.stores.encrypting_store import EncryptingStore
+from kingbus.archive.stores.encrypting_store import (
+    ENCRYPTED_BLOCK_BYTES,
+    ENCRYPTION_HEADER_BYTES,
+    PLAINTEXT_BLOCK_BYTES,
+    EncryptingStore,
+)
 from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.daemon.config import ArchiveSection
 
