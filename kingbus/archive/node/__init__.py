@@ -12,7 +12,7 @@
 | `dumper`, `reads` | dumps from both, and the files that are being read |
 | `cleanup`, `keep_policy` | deleting old files, and why some stay beyond the limit |
 | `backup_mirror` | copying the lists of backups and filtered replicas to the archive |
-| `checks`, `key_watch` | checks of the archive, and of its keys |
+| `checks` | checks of the archive, and of its keys |
 | `sharing` | whether all members see one archive |
 | `loss_watch` | files that the archive has lost, and backups that needed them |
 | `problems` | the problems that those two checks and the cleanup raise |

@@ -3,15 +3,20 @@
 Requests run one at a time, and each works for only a few seconds. `verify` defines the possible faults. A file's
 checksum is computed over several requests, so if two clients verify at once, only the checksums of the single chunks
 are compared.
+
+`ArchiveKeyFileWatcher` reloads the encryption keys from the node's key file, and detects early if they do not match the
+archive. Every cluster member does this, not only the leader. The first member with a key marks the archive as
+encrypted, which stops a leader that lacks the key from uploading. The watcher must not depend on where the keys come
+from.
 """
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import KW_ONLY, dataclass, field
 from typing import Final
 
 import trio
 
-from kingbus.archive.errors import ArchiveStorageError, DamagedObjectError
+from kingbus.archive.errors import ArchiveEncryptionKeyError, ArchiveStorageError, DamagedObjectError
 from kingbus.archive.files.archived_file import ArchivedFile
 from kingbus.archive.files.verify import (
     ArchivedFileVerifier,
@@ -23,6 +28,8 @@ from kingbus.archive.files.verify import (
 )
 from kingbus.archive.node.archiver import Archiver
 from kingbus.archive.node.extended_log import BinlogStateWithArchive
+from kingbus.archive.stores.encrypting_store import EncryptingStore
+from kingbus.base.security.secrets import ClusterKeyring, SecretError
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.mysql.binlog.gtid import GtidSet
 
@@ -124,3 +131,43 @@ class ArchiveVerifier:
         if running.is_done:
             self._catalogue.corrupt.pop(running.file.catalogue_entry_key, None)
         return ChunkVerificationResult(size=size, next_chunk=None if running.is_done else running.next_chunk)
+
+
+@dataclass(eq=False, repr=False)
+class ArchiveKeyFileWatcher:
+    """Reloads the archive's encryption keys from the key file, so that changes take effect without a restart.
+
+    `load` reads the key file. The archive is marked only while `has_leader` returns True, so that a node which no
+    cluster has accepted leaves it alone.
+    """
+
+    store: EncryptingStore
+    runner: ThreadRunner
+    _: KW_ONLY
+    load: Callable[[], ClusterKeyring]
+    has_leader: Callable[[], bool]
+    _is_marked: bool = field(default=False, init=False)
+    _checked: list[str] = field(default_factory=list, init=False)
+    """The ids of the encryption keys that were last verified against the archive. The keys are verified again when
+    the key file has different ids.
+    """
+
+    async def step(self) -> None:
+        """Reload the encryption key file, and check that its keys match the binlog archive.
+
+        Raises ArchiveError. While the key file is unreadable, the previous keys stay in use.
+        """
+        await self.runner(self._reload_and_check_keys, self.has_leader())
+
+    def _reload_and_check_keys(self, may_mark: bool) -> None:
+        try:
+            keys = self.store.keys = self.load()
+        except SecretError as error:
+            raise ArchiveEncryptionKeyError(str(error), hint=error.hint) from None
+        if keys.key_ids != self._checked:
+            self.store.require_needed_encryption_keys()
+            self._checked = keys.key_ids
+        if may_mark and not self._is_marked:
+            if not self.store.current_key_id():
+                self.store.encryption_key_for_new_objects()
+            self._is_marked = True

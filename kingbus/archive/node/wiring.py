@@ -14,11 +14,10 @@ from kingbus.archive.files.backup_lists import PLACEHOLDER_BACKUP_NAME, UNKNOWN_
 from kingbus.archive.files.catalogue import ArchivedFileCatalogue
 from kingbus.archive.node.archiver import Archiver
 from kingbus.archive.node.backup_mirror import BackupListArchiver
-from kingbus.archive.node.checks import ArchiveVerifier
+from kingbus.archive.node.checks import ArchiveKeyFileWatcher, ArchiveVerifier
 from kingbus.archive.node.cleanup import ArchiveCleaner
 from kingbus.archive.node.dumper import ArchiveAwareBinlogDumper
 from kingbus.archive.node.keep_policy import RetentionLimits
-from kingbus.archive.node.key_watch import ArchiveKeyFileWatcher
 from kingbus.archive.node.loss_watch import BUCKET_SURVEY_SECONDS, QUICK_SURVEY_SECONDS, LossWatch
 from kingbus.archive.node.memory import ArchiveMemory, Remembered
 from kingbus.archive.node.problems import (

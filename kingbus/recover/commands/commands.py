@@ -142,13 +142,13 @@ def plan(
         determine_recovery_table_filter,
         find_gtid_gaps,
         is_restored_anew,
+        make_is_table_recovered_predicate,
         plan_request_fields_for_backup,
         recorded_skipped_gtids,
         reject_unexplained_gtid_gaps,
         request_recovery_plan,
     )
     from kingbus.recover.run.selection import related_tables_added_message
-    from kingbus.recover.run.verification import make_is_table_recovered_predicate
     from kingbus.recover.run.warnings import backup_position_warnings, gtid_gap_warnings, recovery_target_warnings
 
     body: PlanRecovery = {}

@@ -6,8 +6,8 @@ identify the unwanted transactions, `history` fetches transactions and the surro
 decodes their row changes.
 
 `columns/` matches old row images with the current columns, and `data_migrations` lists the later changes that the
-affected rows may have missed.
+affected rows may have missed, and saves rows for the operator to review.
 
-`table_structures` reads table definitions from a server, `lookups` checks whether a server has a logged row,
-`row_files` saves rows for the operator to review, and `errors` defines the errors that refuse an inexact undo.
+`table_structures` reads table definitions from a server, `lookups` checks whether a server has a logged row, and
+`errors` defines the errors that refuse an inexact undo.
 """

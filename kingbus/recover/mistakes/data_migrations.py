@@ -5,16 +5,21 @@ recovery therefore list the schema changes and the writes to much of a table, an
 events show in how many of a table's older rows each column was written. An entry is evidence that restored rows would
 be wrong if a changed column was written throughout the table, or values were moved before their column was dropped. Any
 other entry is a doubt.
+
+The rows that the operator must check or repair by hand after an undo or a recovery are written to a file.
 """
 
 import itertools
+import json
 import re
+import tempfile
 from array import array
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from itertools import islice, takewhile
+from pathlib import Path
 from typing import Any, Final
 
 from kingbus.base.errors import ItemizedError
@@ -49,6 +54,7 @@ from kingbus.recover.mistakes.log.found import BinlogSearchResult, is_logged_aft
 from kingbus.recover.mistakes.log.later_log import UNDO_MARKER_SAVEPOINT_NAME
 from kingbus.recover.mistakes.log.timeline import DdlTimeline, LoggedDdl
 from kingbus.recover.mistakes.log.transactions import TransactionReader
+from kingbus.recover.mistakes.table_structures import TableStructure
 from kingbus.recover.search.descriptions import STATEMENT_TEXT_EVENT_TYPES, read_annotated_statement
 
 ACCEPT_DEPENDENT_CLI_FLAG: Final = "--accept-dependent"
@@ -68,6 +74,8 @@ _COUNTED_TRANSACTIONS_MAX: Final = 20_000
 DROPPED, UNNAMED = "", "? "
 """Stand for any column that was dropped since, and for any whose name the log does not show."""
 _Image = Mapping[int, bytes | None]
+
+KEYS_FILE_SUFFIX = "; the keys of the restored rows are in {}"
 
 
 @dataclass(slots=True)
@@ -502,3 +510,34 @@ class DataMigrationFinder:
         for name, writes in later.columns.items() if kind == CHANGE_KIND_UPDATE else ():
             if is_job(writes, older or 0, self._count_damaged(table)):
                 yield entry([] if name in {DROPPED, UNNAMED} else [name], writes.gtid, writes.statement)
+
+
+def write_rows_to_json_file(purpose: str, rows: Iterable[Mapping[str, object]]) -> str:
+    """Write each row as a line of JSON to a new file that only the user can read.
+
+    Returns the file's path, which has the `purpose` in its name.
+    """
+    with tempfile.NamedTemporaryFile(
+        "w", encoding="utf-8", prefix=f"kingbus-{purpose}-", suffix=".jsonl", delete=False
+    ) as file:
+        try:
+            file.writelines(json.dumps(row, ensure_ascii=False) + "\n" for row in rows)
+            file.flush()
+        except BaseException:
+            Path(file.name).unlink()
+            raise
+    return file.name
+
+
+def list_rows_needing_backfill(
+    structure: TableStructure, migrations: Iterable[SuspectedMigration], rows: Iterable[Mapping[str, str]]
+) -> Iterator[dict[str, object]]:
+    """Yield the table name, the key and the listed columns for each restored row.
+
+    Each of the `rows` maps column names to SQL literals. In a table without a key, all values together identify the
+    row.
+    """
+    columns = sorted({name for it in migrations if it.table == structure.table for name in it.columns})
+    for row in rows:
+        key = {name: it for name, it in row.items() if it and name.lower() in (structure.key or [name.lower()])}
+        yield {"table": str(structure.table), "key": key, "columns": columns}

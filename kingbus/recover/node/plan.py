@@ -25,7 +25,6 @@ from kingbus.mysql.servers.copies import select_needless_gtids
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.statements.statement import CHANGE_KIND_DDL
 from kingbus.recover.node.filter_plan import FilteredServerData, OnlyData, list_filtered_servers, preview_table_filter
-from kingbus.recover.plan.by_hand import build_manual_recovery_sql
 from kingbus.recover.plan.dependence import DependencyCertainty
 from kingbus.recover.plan.dependents import (
     DependentTransaction,
@@ -42,6 +41,7 @@ from kingbus.recover.plan.left_out import (
 from kingbus.recover.plan.plan_start import gtids_before_position
 from kingbus.recover.plan.roll_forward import (
     SKIPPED_GTIDS_LISTED_MAX,
+    build_manual_recovery_sql,
     find_missing_gtids,
     parse_single_gtid,
     plan_recovery,

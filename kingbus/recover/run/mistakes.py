@@ -28,6 +28,7 @@ from kingbus.mysql.rows.exact_rows import (
 from kingbus.mysql.servers.foreign_keys import ForeignKey
 from kingbus.mysql.statements.parser import StatementEffect
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, ParsedBinlogStatement, QualifiedTableName
+from kingbus.recover.mistakes.data_migrations import list_rows_needing_backfill, write_rows_to_json_file
 from kingbus.recover.mistakes.finding import SelectionSummary
 from kingbus.recover.mistakes.history import StoredBinlogApiClient, format_table_search_parameter, read_ddl_timeline
 from kingbus.recover.mistakes.log.changes import row_changes_of_event
@@ -42,7 +43,6 @@ from kingbus.recover.mistakes.lookups import (
     lookup_key_column_indexes,
     shorten_literal_for_comparison,
 )
-from kingbus.recover.mistakes.row_files import list_rows_needing_backfill, write_rows_to_json_file
 from kingbus.recover.mistakes.selection import TransactionSelection
 from kingbus.recover.mistakes.table_structures import TableStructure
 from kingbus.recover.run.checks import format_first_names

@@ -86,8 +86,8 @@ class RecoveryPlanner:
         """The patterns of the tables to recover: those given with `--only`, plus the tables that the recovery has added
         because renames or foreign keys require them.
         """
-        self.scope: RecoveryTableFilter | None = None
-        """The table filter that `determine_table_scope` has found, or None if all tables are recovered."""
+        self.is_table_recovered = make_is_table_recovered_predicate(None)
+        """Tells whether a table passes the filter that `determine_table_scope` has found."""
         self.earlier: GtidSet | None = None
         """The GTIDs that an earlier, interrupted recovery of this server skipped, or None if they are unknown."""
         self.is_anew = False
@@ -154,11 +154,8 @@ class RecoveryPlanner:
         first = parse_single_gtid(next(iter_gtid_strings(gtids)))
         return bool(self.history.find_oldest_in_gtid_set(first, limit=1)[0])
 
-    def is_table_recovered(self, table: QualifiedTableName) -> bool:
-        return self.scope is None or selection.is_table_selected(self.scope.table_patterns, table)
-
-    def determine_table_scope(self, status: RestoredServerStatus, plan: RecoveryPlanData) -> None:
-        self.scope = determine_recovery_table_filter(
+    def determine_table_scope(self, status: RestoredServerStatus, plan: RecoveryPlanData) -> RecoveryTableFilter | None:
+        scope = determine_recovery_table_filter(
             self.only,
             plan,
             self.request_plan,
@@ -168,6 +165,8 @@ class RecoveryPlanner:
             is_anew=self.is_anew,
             channel=self.options.channel,
         )
+        self.is_table_recovered = make_is_table_recovered_predicate(scope)
+        return scope
 
     def _was_gtid_applied_not_skipped(self, status: RestoredServerStatus, gtid: GtidSet) -> bool | None:
         """Tell whether the restored server really applied the changes of `gtid`, rather than skipping it with an empty
@@ -330,6 +329,10 @@ class RecoveryTableFilter:
     tables.
     """
     warnings: list[str] = field(default_factory=list)
+
+
+def make_is_table_recovered_predicate(scope: RecoveryTableFilter | None) -> Callable[[QualifiedTableName], bool]:
+    return lambda table: scope is None or selection.is_table_selected(scope.table_patterns, table)
 
 
 def determine_recovery_table_filter(

@@ -142,8 +142,7 @@ class PointInTimeRecovery:
         error = checks.missing_commits_before_target_error(plan)
         if error is not None and not self.options.may_end_at_last_received:
             raise error
-        self.planner.determine_table_scope(status, plan)
-        scope = self.planner.scope
+        scope = self.planner.determine_table_scope(status, plan)
         if scope is not None and scope.added_patterns:
             self.report(selection.related_tables_added_message(scope.added_patterns))
             self.planner.only = [*self.planner.only, *scope.added_patterns]

@@ -12,9 +12,8 @@ from kingbus.base.errors import KingbusError, UnacceptedRiskError
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.errors import ServerError
 from kingbus.mysql.statements.statement import ALL_TABLES, QualifiedTableName
-from kingbus.recover.mistakes.data_migrations import ACCEPT_INEXACT_OPTION, make_refusal
+from kingbus.recover.mistakes.data_migrations import ACCEPT_INEXACT_OPTION, KEYS_FILE_SUFFIX, make_refusal
 from kingbus.recover.mistakes.log.found import BinlogSearchResult, is_logged_after
-from kingbus.recover.mistakes.row_files import KEYS_FILE_SUFFIX
 from kingbus.recover.plan.dependence import INDIRECT_STATEMENT_KIND
 from kingbus.recover.plan.roll_forward import find_missing_gtids
 from kingbus.recover.run import checks, mistakes, samples, warnings

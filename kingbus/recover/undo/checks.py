@@ -8,10 +8,9 @@ from kingbus.base.texts import escape_and_truncate, quote_sql_identifier
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.errors import ServerError
 from kingbus.mysql.statements.statement import CHANGE_KIND_UPDATE, INSERT, QualifiedTableName
-from kingbus.recover.mistakes.data_migrations import ACCEPT_DEPENDENT_CLI_FLAG, make_refusal
+from kingbus.recover.mistakes.data_migrations import ACCEPT_DEPENDENT_CLI_FLAG, KEYS_FILE_SUFFIX, make_refusal
 from kingbus.recover.mistakes.errors import UndoRefusedError
 from kingbus.recover.mistakes.log.found import BinlogSearchResult, is_in_gtid_set
-from kingbus.recover.mistakes.row_files import KEYS_FILE_SUFFIX
 from kingbus.recover.undo import hazards, rights
 from kingbus.recover.undo.plans import UndoOptions, UndoPlan
 from kingbus.recover.undo.reports import TableUndoReport, UndoReport, format_row_count

@@ -22,11 +22,16 @@ from kingbus.mysql.servers.errors import ServerError, ServerRefusedError
 from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.mysql.statements.programs import find_tables_in_program_writes
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, INSERT
-from kingbus.recover.mistakes.data_migrations import ACCEPT_DEPENDENT_CLI_FLAG, ACCEPT_INEXACT_OPTION
+from kingbus.recover.mistakes.data_migrations import (
+    ACCEPT_DEPENDENT_CLI_FLAG,
+    ACCEPT_INEXACT_OPTION,
+    KEYS_FILE_SUFFIX,
+    list_rows_needing_backfill,
+    write_rows_to_json_file,
+)
 from kingbus.recover.mistakes.errors import UndoRefusedError
 from kingbus.recover.mistakes.log.later_log import UNDO_MARKER_SAVEPOINT_NAME
 from kingbus.recover.mistakes.log.parent_keys import ParentKeyReuseDetector
-from kingbus.recover.mistakes.row_files import KEYS_FILE_SUFFIX, list_rows_needing_backfill, write_rows_to_json_file
 from kingbus.recover.mistakes.table_structures import Trigger
 from kingbus.recover.undo import triggers
 from kingbus.recover.undo.hazards import RUN_TRIGGERS_OPTION
