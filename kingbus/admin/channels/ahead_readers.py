@@ -17,7 +17,7 @@ from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import AheadReader, SourceChoice
 from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.relay.log.channel_log import ChannelBinlogReader
-from kingbus.relay.replicas.dump.late_arrivals import Arrival, judge_arrival
+from kingbus.relay.replicas.dump.ahead_gate import Arrival, judge_arrival
 from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.state.ahead_readers import (
     CONNECTOR_NAME_PREFIX,

@@ -6,6 +6,7 @@
 | `units`, `addresses` | durations and sizes; hosts and URLs |
 | `table_patterns`, `name_patterns` | lists of tables and databases, and their wildcards |
 | `archive_locations` | where an archive is, and what its kind of store needs |
+| `times` | points in time |
 | `places` | a file and a position in a binary log |
 | `logins` | the ways to log in at a source; AWS regions; long passwords; names that were typed with their password |
 | `text_files` | small files as editors save them |

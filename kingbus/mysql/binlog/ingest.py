@@ -7,9 +7,8 @@ MiB are held in memory.
 
 These modules do the work, and share a `SharedStreamParserState`:
 * `fast_path_parser` is the fast path, which parses a few small transactions in one pass.
-* `packet_scanner` handles all other input. It checks packet numbers, and passes ordinary events to
-  `run_parser`, events of 16 MiB or more to `large_parser`, and file changes and heartbeats to
-  `file_tracker`.
+* `packet_scanner` handles all other input. It checks packet numbers, and parses events of 16 MiB or more. It passes
+  ordinary events to `run_parser`, and file changes and heartbeats to `file_tracker`.
 * `batch_cutter` groups the parsed events into batches.
 """
 

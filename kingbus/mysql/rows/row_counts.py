@@ -1,6 +1,9 @@
 """Counts and hashes the rows in binlog row events without decoding their values.
 
 A row's length is computed from the column types, the NULL bitmap and the length prefixes.
+
+The sizes of many row images are computed at once with numpy. The total size of consecutive fixed-length columns depends
+only on which are NULL, so it is looked up by the row's NULL bitmap, eight columns at a time.
 """
 
 from collections.abc import Sequence
@@ -8,10 +11,11 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 import numpy as np
+import numpy.typing as npt
 
+from kingbus.mysql.binlog.arrays import Int64Array
 from kingbus.mysql.binlog.errors import MalformedEventError
 from kingbus.mysql.binlog.table_map import DECOMPRESSED_BYTES_MAX, TableMap, decompress_mariadb_data, read_lenenc_int
-from kingbus.mysql.rows.image_sizes import RowImageSizeCalculator
 from kingbus.mysql.rows.layout import (
     COMPRESSED_ROW_EVENT_TYPES,
     PARTIAL_JSON_OPTION_FLAG,
@@ -31,6 +35,8 @@ _SkipAndPrefixSizes = tuple[int, int]
 """One step in skipping over a row image: the number of fixed-size bytes to skip, and the size of the length prefix that
 follows them, or 0 if none follows.
 """
+
+_ByteArray = npt.NDArray[np.uint8]
 
 
 @dataclass(slots=True, kw_only=True)
@@ -264,4 +270,60 @@ def _read_raw_values(data: bytes, at: int, columns: Sequence[tuple[int, _SkipAnd
             start = at + prefix
             at = start + size + int.from_bytes(data[at:start], "little")
             found[column] = data[start:at]
+    return found
+
+
+class RowImageSizeCalculator:
+    """Computes with numpy the byte sizes of binlog row images that contain the columns in the bitmap `present`.
+
+    `columns` has each table column's fixed size and the size of its length prefix, one of which is 0.
+    """
+
+    def __init__(self, columns: Sequence[tuple[int, int]], present: bytes) -> None:
+        there = [column for number, column in enumerate(columns) if present[number // 8] >> number % 8 & 1]
+        self._null_bytes = (len(there) + 7) // 8
+        self._parts: list[tuple[list[tuple[int, Int64Array]], int, int]] = []
+        """A row image is split at its variable-length columns, and this list has one item for each part. An item holds
+        lookup tables from the NULL bits to the size of the part's fixed-length columns, then the length-prefix size and
+        the index of the variable-length column that ends the part.
+        """
+        fixed: dict[int, int] = {}
+        for number, (size, prefix) in enumerate(there):
+            if prefix:
+                self._parts.append((_build_size_lookup_tables(fixed), prefix, number))
+                fixed = {}
+            else:
+                fixed[number] = size
+        self._parts.append((_build_size_lookup_tables(fixed), 0, 0))
+
+    def find_image_end_offsets(self, data: _ByteArray, places: Int64Array) -> Int64Array:
+        """Return the end offsets of the row images that begin at the offsets `places`."""
+        nulls = [data[places + at] for at in range(self._null_bytes)]
+        places = places + self._null_bytes
+        for sums, prefix, number in self._parts:
+            for at, sizes in sums:
+                places = places + sizes[nulls[at]]
+            if prefix:
+                places = np.minimum(places, len(data) - prefix)
+                length = data[places].astype(np.int64)
+                for byte in range(1, prefix):
+                    length |= data[places + byte].astype(np.int64) << (8 * byte)
+                is_null = nulls[number // 8] >> (number % 8) & 1
+                places = places + np.where(is_null, 0, length + prefix)
+        return np.minimum(places, len(data))
+
+
+def _build_size_lookup_tables(fixed: dict[int, int]) -> list[tuple[int, Int64Array]]:
+    """Build lookup tables for the total size of a row's fixed-length columns, given their sizes by column index.
+
+    There is one table for each byte of the row's NULL bitmap that covers such a column. The table maps the byte's value
+    to the total size of those columns that are not NULL.
+    """
+    found = []
+    for at in sorted({number // 8 for number in fixed}):
+        sums = np.zeros(256, dtype=np.int64)
+        for number, size in fixed.items():
+            if number // 8 == at:
+                sums += np.where(np.arange(256) >> (number % 8) & 1, 0, size)
+        found.append((at, sums))
     return found

@@ -16,7 +16,6 @@
 | `side_effects` | the views and triggers that the log has shown |
 | `bookkeeping` | the changes that servers and tools log as statements in any format |
 | `summary` | what a whole transaction changes, and whether that is only a provider's bookkeeping |
-| `built_ins` | the words before a parenthesis that are no stored function |
 | `table_definitions` | the tables that a definition refers to |
 | `programs` | whether a trigger's body may write |
 | `query_events` | QUERY events, taken apart and put together |

@@ -11,9 +11,8 @@ from kingbus.mysql.binlog.errors import MalformedEventError
 from kingbus.mysql.binlog.event_types import EventType
 from kingbus.mysql.binlog.events import read_query_text
 from kingbus.mysql.binlog.header import EVENT_TYPE_OFFSET
-from kingbus.mysql.statements.built_ins import is_keyword_or_built_in_function
 from kingbus.mysql.statements.parser import StatementEffect
-from kingbus.mysql.statements.reach import find_referenced_objects
+from kingbus.mysql.statements.reach import find_referenced_objects, is_keyword_or_built_in_function
 from kingbus.mysql.statements.reader import UnfilterableStatementError, tokenize_statement
 from kingbus.mysql.statements.statement import ParsedBinlogStatement, parse_query_event
 from kingbus.mysql.statements.summary import UNREAD, Weight, summarize_statement

@@ -1,8 +1,12 @@
-"""Finds the stored functions that a binlog statement may call and the views that it may read.
-Through these, the statement can change tables that it does not name.
+"""Finds the stored functions that a binlog statement may call and the views that it may read. Through these, the
+statement can change tables that it does not name.
 
 This analysis also tokenizes the statement's values, so it is slower than the module `statement`. Use it only where such
 indirect changes matter.
+
+The SQL keywords and built-in functions are listed, so that `word(` in a statement can be told from a call of a stored
+function. A word that is missing from the list only causes a needless warning or refusal. Functions that exist in only
+one of MySQL and MariaDB are omitted: in MySQL, for example, NEXTVAL is a common name for a stored function.
 """
 
 import re
@@ -10,7 +14,6 @@ from collections import deque
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus.mysql.statements.built_ins import is_keyword_or_built_in_function
 from kingbus.mysql.statements.parser import StatementEffect, StatementParser
 from kingbus.mysql.statements.reader import (
     SqlDialect,
@@ -31,6 +34,67 @@ _TOKENS_BEFORE_ALIAS_OR_TYPE: Final = frozenset({"AS", "WITH", "RECURSIVE", ")"}
 with a column list, as in `WITH t(a, b)`.
 """
 _NO_TOKEN: Final = Token("", "", 0, 0)
+
+
+def _split_into_word_set(text: str) -> frozenset[str]:
+    return frozenset(text.split())
+
+
+_KEYWORDS_BEFORE_PARENTHESIS: Final = _split_into_word_set(
+    """
+    AGAINST ALL AND ANY AS BETWEEN BIGINT BINARY BOTH BY CASE COLUMNS DATETIME DECIMAL DISTINCT
+    DISTINCTROW DIV DOUBLE ELSE EXCEPT EXISTS FLOAT FOR FROM HAVING IGNORE IN INDEX INT INTERSECT
+    JOIN KEY LATERAL LEADING LIKE MATCH NCHAR NOT ON OR OVER PARTITION REGEXP RLIKE ROW SELECT SOME
+    STRAIGHT_JOIN THEN TRAILING UNION UPDATE USING VALUE VALUES VARBINARY VARCHAR WHEN WHERE XOR
+    """
+)
+_BUILT_IN_FUNCTION_NAMES: Final = _split_into_word_set(
+    """
+    ABS ACOS ADDTIME AES_DECRYPT AES_ENCRYPT ASCII ASIN ATAN ATAN2 AVG BIN BIT_COUNT BIT_LENGTH CEIL
+    CEILING CHAR CHARACTER_LENGTH CHARSET CHAR_LENGTH COALESCE COERCIBILITY COLLATION COMPRESS
+    CONCAT CONCAT_WS CONNECTION_ID CONV CONVERT CONVERT_TZ COS COT CRC32 CURRENT_DATE CURRENT_TIME
+    CURRENT_TIMESTAMP CURRENT_USER DATABASE DATE DATEDIFF DATE_FORMAT DAY DAYNAME DAYOFMONTH
+    DAYOFWEEK DAYOFYEAR DEFAULT DEGREES DENSE_RANK ELT EXP EXPORT_SET EXTRACTVALUE FIELD FIND_IN_SET
+    FIRST_VALUE FLOOR FORMAT FOUND_ROWS FROM_BASE64 FROM_DAYS FROM_UNIXTIME GET_FORMAT GREATEST HEX
+    HOUR IF IFNULL INET6_ATON INET6_NTOA INET_ATON INET_NTOA INSERT INSTR INTERVAL ISNULL IS_IPV4
+    IS_IPV6 JSON_ARRAY JSON_ARRAYAGG JSON_ARRAY_APPEND JSON_ARRAY_INSERT JSON_CONTAINS
+    JSON_CONTAINS_PATH JSON_DEPTH JSON_EXTRACT JSON_INSERT JSON_KEYS JSON_LENGTH JSON_MERGE
+    JSON_MERGE_PATCH JSON_MERGE_PRESERVE JSON_OBJECT JSON_OBJECTAGG JSON_QUOTE JSON_REMOVE
+    JSON_REPLACE JSON_SEARCH JSON_SET JSON_TABLE JSON_TYPE JSON_UNQUOTE JSON_VALID JSON_VALUE LAG
+    LAST_DAY LAST_INSERT_ID LAST_VALUE LCASE LEAD LEAST LEFT LENGTH LINESTRING LN LOCALTIME
+    LOCALTIMESTAMP LOCATE LOG LOG10 LOG2 LOWER LPAD LTRIM MAKEDATE MAKETIME MAKE_SET MD5 MICROSECOND
+    MINUTE MOD MONTH MONTHNAME NAME_CONST NTILE NULLIF OCT OCTET_LENGTH ORD PERIOD_ADD PERIOD_DIFF
+    PI POINT POLYGON POW POWER QUARTER QUOTE RADIANS RAND RANK REGEXP_INSTR REGEXP_REPLACE
+    REGEXP_SUBSTR REPEAT REPLACE REVERSE RIGHT ROUND ROW_COUNT ROW_NUMBER RPAD RTRIM SCHEMA SECOND
+    SEC_TO_TIME SHA SHA1 SHA2 SIGN SIN SLEEP SOUNDEX SPACE SQRT STRCMP STR_TO_DATE ST_ASBINARY
+    ST_ASTEXT ST_CONTAINS ST_DISTANCE ST_GEOMFROMTEXT ST_GEOMFROMWKB ST_INTERSECTS ST_POINTFROMTEXT
+    ST_SRID ST_WITHIN ST_X ST_Y SUBSTRING_INDEX SUBTIME TAN TIME TIMEDIFF TIMESTAMP TIMESTAMPADD
+    TIMESTAMPDIFF TIME_FORMAT TIME_TO_SEC TO_BASE64 TO_DAYS TO_SECONDS TRUNCATE UCASE UNCOMPRESS
+    UNHEX UNIX_TIMESTAMP UPDATEXML UPPER USER UTC_DATE UTC_TIME UTC_TIMESTAMP UUID UUID_SHORT
+    VERSION WEEK WEEKDAY WEEKOFYEAR WEIGHT_STRING YEAR YEARWEEK
+    """
+)
+_SPACE_SENSITIVE_FUNCTION_NAMES: Final = _split_into_word_set(
+    """
+    ADDDATE BIT_AND BIT_OR BIT_XOR CAST COUNT CURDATE CURTIME DATE_ADD DATE_SUB EXTRACT GROUP_CONCAT
+    MAX MID MIN NOW POSITION SESSION_USER STD STDDEV STDDEV_POP STDDEV_SAMP SUBDATE SUBSTR SUBSTRING
+    SUM SYSDATE SYSTEM_USER TRIM VARIANCE VAR_POP VAR_SAMP
+    """
+)
+"""The built-in functions that a server may treat as stored functions if a space precedes the parenthesis."""
+
+
+def is_keyword_or_built_in_function(key: str, *, is_spaced: bool) -> bool:
+    """Tell whether a word before a parenthesis is SQL syntax or a built-in function.
+
+    `key` is an unquoted word in upper case, without a schema. `is_spaced` says whether a space precedes the
+    parenthesis.
+    """
+    return (
+        key in _KEYWORDS_BEFORE_PARENTHESIS
+        or key in _BUILT_IN_FUNCTION_NAMES
+        or (key in _SPACE_SENSITIVE_FUNCTION_NAMES and not is_spaced)
+    )
 
 
 @dataclass(slots=True)

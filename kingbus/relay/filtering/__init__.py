@@ -6,9 +6,6 @@
 | `steps` | the output and the requests that a filter yields |
 | `kinds`, `event_filter` | the rules, for one event after another |
 | `row_runs` | the same rules for many row transactions at once |
-| `compressed_rows` | MariaDB's compressed rows, unpacked for connectors |
-| `unpacked_positions` | the positions of the events inside a compressed transaction |
-| `savepoints` | savepoints without the names that the user must not see |
 | `statements` | what is sent of a logged statement |
 | `changelog_tables` | gh-ost's table of heartbeats, which replicas get with their tables |
 | `refusals` | the error for a transaction that cannot be filtered |

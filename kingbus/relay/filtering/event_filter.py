@@ -4,9 +4,15 @@ without their checksums.
 Some events are buffered until a later event decides whether they are sent. GTID and variable events wait for their
 statement, TABLE_MAP events wait for the first allowed row event, and allowed row events wait for the end of their
 statement.
+
+Savepoints are renamed, because a savepoint's name may reveal data of applications that the user must not see. A new
+name is no longer than the original, unless a very short name follows many other savepoints.
 """
 
+import hashlib
 from typing import Final
+
+import numpy as np
 
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.mysql.binlog.errors import MalformedEventError
@@ -29,6 +35,8 @@ from kingbus.mysql.statements.query_events import (
     classify_boundary_statement,
     get_completed_xa_id,
 )
+from kingbus.mysql.statements.reader import UTF8MB4_COLLATION_ID, SqlDialect, StatementTokenCursor
+from kingbus.mysql.statements.statement import parse_statement_from_tokens
 from kingbus.relay.filtering import kinds
 from kingbus.relay.filtering.kinds import ROW_EVENT_FLAGS_OFFSET, STATEMENT_END_FLAG
 from kingbus.relay.filtering.packet_buffer import (
@@ -37,7 +45,6 @@ from kingbus.relay.filtering.packet_buffer import (
     TableListMustChangeError,
     UnfilterableTransactionError,
 )
-from kingbus.relay.filtering.savepoints import SAVEPOINTS_PER_TRANSACTION_MAX, SavepointRenamer
 from kingbus.relay.filtering.statements import FilterAction, FilterDecision, StatementFilter
 
 BUFFERED_STATEMENT_BYTES_MAX: Final = 16 << 20
@@ -56,6 +63,9 @@ position of the event's end).
 """
 _BufferedHead = tuple[bytes, int, int, Excerpt | None]
 """A buffered event that may be large, as (event or its head, position of its end, size, what follows the head)."""
+
+SAVEPOINTS_PER_TRANSACTION_MAX: Final = 100_000
+_HASHED_NAME_CHARS_MIN: Final = 12
 
 
 class TriggerHistoryNeededError(Exception):
@@ -443,3 +453,32 @@ def _build_event_with_copied_header(event: BytesLike, type_: int, body: bytes) -
     head = bytearray(event[: EVENT_HEADER_BYTES - 2]) + SUPPRESS_USE_FLAG_BYTES
     head[EVENT_TYPE_OFFSET] = type_
     return head + body
+
+
+class SavepointRenamer:
+    """Replaces the savepoint names in one binlog transaction, because the names may reveal data to a user who may see
+    only some tables. Long names become hashes, and short names become sequence numbers.
+    """
+
+    def __init__(self) -> None:
+        self._numbers: dict[str, int] = {}
+
+    def rewrite_savepoint_statement(self, text: bytes, sql_mode: int = 0) -> bytes | None:
+        """Return a SAVEPOINT or ROLLBACK TO statement with its savepoint name anonymized, or None if `text` is any
+        other SQL statement.
+        """
+        statement = parse_statement_from_tokens(
+            StatementTokenCursor(text, "", SqlDialect(sql_mode=sql_mode, charset=UTF8MB4_COLLATION_ID))
+        )
+        if (key := statement.normalized_savepoint_name) is None:
+            return None
+        verb = b"SAVEPOINT" if statement.verb == "SAVEPOINT" else b"ROLLBACK TO"
+        if len(key) >= _HASHED_NAME_CHARS_MIN:
+            alias = hashlib.sha256(key.encode()).hexdigest()[: min(len(key), 32)]
+        else:
+            alias = np.base_repr(self._numbers.setdefault(key, len(self._numbers)), 36)
+            if len(self._numbers) > SAVEPOINTS_PER_TRANSACTION_MAX:
+                raise UnfilterableTransactionError(
+                    f"the transaction has more than {SAVEPOINTS_PER_TRANSACTION_MAX} savepoints"
+                )
+        return b"%b `%b`" % (verb, alias.encode())

@@ -2,8 +2,11 @@
 can run and memory use stays low.
 
 Long sequences of row-based transactions go to the numpy filter in `row_runs`, and all other events go to
-`event_filter`. Of a large event the filter holds only the head and an excerpt, and of a large compressed
-transaction one window of its events, so a filter that waits for its replica takes little memory.
+`event_filter`. Of a large event the filter holds only the head and an excerpt, and of a large compressed transaction
+one window of its events, so a filter that waits for its replica takes little memory.
+
+The row events that MariaDB writes with `log_bin_compress` are unpacked, because most connectors skip them without an
+error.
 """
 
 from collections.abc import Generator, Iterator
@@ -21,12 +24,18 @@ from kingbus.mysql.binlog.excerpts import HEAD_BYTES, LARGE_PACKET_BYTES, BytesI
 from kingbus.mysql.binlog.header import EVENT_HEADER_BYTES, EVENT_SIZE_OFFSET, EVENT_TYPE_OFFSET, BytesLike
 from kingbus.mysql.binlog.payload import CompressedTransaction, PayloadHeader, PayloadUnpacker
 from kingbus.mysql.binlog.receive_buffer import PACKET_HEADER_BYTES, PACKET_LENGTH_MAX
-from kingbus.mysql.binlog.table_map import ROW_EVENT_BODY_OFFSET
+from kingbus.mysql.binlog.table_map import ROW_EVENT_BODY_OFFSET, decompress_mariadb_data
+from kingbus.mysql.rows.layout import COMPRESSED_ROW_EVENT_TYPES, parse_row_event_header
 from kingbus.mysql.statements.query_events import QueryEvent, get_completed_xa_id
 from kingbus.relay.filtering import kinds
-from kingbus.relay.filtering.compressed_rows import PLAIN_TYPE_BY_COMPRESSED, unpack_row_event
 from kingbus.relay.filtering.event_filter import EventFilter, TriggerHistoryNeededError, is_whole_event
-from kingbus.relay.filtering.packet_buffer import OUTPUT_CHUNK_BYTES, FilteredPacketBuffer, UnfilterableTransactionError
+from kingbus.relay.filtering.packet_buffer import (
+    OUTPUT_CHUNK_BYTES,
+    FilteredPacketBuffer,
+    SharedPositionError,
+    UnfilterableTransactionError,
+    UnpackedPositions,
+)
 from kingbus.relay.filtering.row_runs import PACKET_EVENT_OFFSET, BulkRowFilter
 from kingbus.relay.filtering.steps import (
     FilterStep,
@@ -36,7 +45,6 @@ from kingbus.relay.filtering.steps import (
     ViewAndTriggerLookupRequest,
     XaTransactionLookupRequest,
 )
-from kingbus.relay.filtering.unpacked_positions import SharedPositionError, UnpackedPositions
 
 BULK_FILTER_EVENTS_MIN: Final = 40
 """The fewest consecutive binlog events for which the numpy-based bulk filter is used. Fewer events are filtered faster
@@ -68,6 +76,12 @@ _NO_BYTES: Final = BytesInMemory(b"")
 _KINDS_DECIDED_BY_HEAD: Final = frozenset((kinds.ROWS, kinds.DROPPED, kinds.CONTEXT, kinds.UNKNOWN))
 _ROW_EVENT_HEAD: Final = Struct("<4xB4xI6xIHB")
 """A row event's type, size, table id in two parts, and flags."""
+
+_ROWS_BYTES_MAX: Final = 1 << 30
+"""The largest `max_allowed_packet`."""
+PLAIN_TYPE_BY_COMPRESSED: Final = {
+    number: EventType[EventType(number).name.replace("_COMPRESSED", "")] for number in COMPRESSED_ROW_EVENT_TYPES
+}
 
 
 class TableFilteredBinlogStream:
@@ -388,3 +402,14 @@ def _declared_event_size(data: BytesLike, at: int = 0) -> int:
     if size < EVENT_HEADER_BYTES:
         raise MalformedEventError(f"an event of {size} bytes is shorter than an event header")
     return size
+
+
+def unpack_row_event(event: bytes) -> bytes:
+    """Return the plain form of a compressed row event, both without checksum. Raises MalformedEventError.
+
+    The header keeps the old size, which the output buffer corrects.
+    """
+    rows_at = parse_row_event_header(event)[1].stop
+    head = bytearray(event[:rows_at])
+    head[EVENT_TYPE_OFFSET] = PLAIN_TYPE_BY_COMPRESSED[event[EVENT_TYPE_OFFSET]]
+    return b"".join((head, decompress_mariadb_data(event, rows_at, bytes_max=_ROWS_BYTES_MAX, strict=True)))

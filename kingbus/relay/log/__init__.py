@@ -6,8 +6,8 @@ This package must not depend on the source connection, replicas or SQL.
 | `relays` | the Raft state machine, which applies entries for all replication channels |
 | `pending_write` | the changes that are stored in one database write |
 | `channel_log` | read access to the binlog of one replication channel |
-| `served_rows`, `served_batch`, `stored_packets` | batches of binlog events, and their metadata |
-| `large_events`, `outlines`, `unpacking` | large events and compressed transactions, in memory that all dumps share |
+| `served_rows`, `served_batch` | batches of binlog events, and their metadata |
+| `large_events`, `outlines` | large events and compressed transactions, in memory that all dumps share |
 | `shared_cache` | a cache that loads each item once for all readers |
 | `spans/`, `noting`, `contents` | merging and summarizing small entries for faster reads |
 | `event_forms` | when the log last had events that connectors cannot read |

@@ -5,6 +5,10 @@ read in a limited number of threads, with small Raft log entries merged into lar
 
 A read never goes past the last transaction that was complete when the read began, so no reader sees a partial
 transaction that is later discarded. This module must not depend on who reads, or on how `relays` applies entries.
+
+The MySQL packets of a Raft log entry can also be located in the segment file on disk, so that they can be sent to a
+replica straight from that file. This module finds where they begin in the entry's data, and translates the file's
+errors. It must not depend on sockets, or on whether the packets may be sent unchanged.
 """
 
 from collections.abc import Callable, Iterator
@@ -17,9 +21,10 @@ import trio
 from kingbus.base import metrics
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.cluster.node.machine import ThreadRunner
-from kingbus.cluster.storage.errors import CorruptRecordError
+from kingbus.cluster.storage.errors import CorruptRecordError, StorageError
 from kingbus.cluster.storage.log import RaftLogStore
 from kingbus.cluster.storage.state_store import StateStore
+from kingbus.cluster.storage.stored_entries import EntryFileLocation
 from kingbus.raft.errors import CompactedError
 from kingbus.raft.types import Entry
 from kingbus.relay.log.event_forms import EventFormSightings
@@ -43,7 +48,6 @@ from kingbus.relay.log.served_rows import (
 )
 from kingbus.relay.log.spans.reading import EntryGroupReader
 from kingbus.relay.log.spans.runs import LogIndexAndBatchRow, merge_small_entry_metadata
-from kingbus.relay.log.stored_packets import SegmentFilePackets
 from kingbus.relay.state.changes import VisibleEnd
 from kingbus.relay.state.fast_path_batches import AppliedEventBatch
 from kingbus.relay.state.relay_state import RelayState
@@ -449,3 +453,42 @@ def _limit_batches_to_visible_end(
     if found:
         found[-1] = clip_batch_to_visible_end(found[-1], visible)
     return found
+
+
+class SegmentFilePackets:
+    """The MySQL packets of one Raft log entry, as they lie in a segment file on disk. `length` is their
+    size in bytes.
+    """
+
+    def __init__(self, entry: EntryFileLocation, row: IndexedBatchMetadata) -> None:
+        assert entry.index == row.index
+        self.length = row.batch_row.bytes
+        self._entry = entry
+
+    @contextmanager
+    def opened(self, *, may_block: bool) -> Iterator[tuple[int, int]]:
+        """Open the Raft log's segment file, and yield its file descriptor and the offset at which the MySQL packets
+        begin. Implements `served_rows.OnDiskPacketRange`.
+
+        Raises PurgedWhileReadingError or StorageError.
+        """
+        entry = self._entry
+        try:
+            with entry.opened(may_block=may_block) as (fd, start, length):
+                # A Raft log entry's data consists of metadata followed by the MySQL packets, so compute how many bytes
+                # of metadata to skip.
+                before = length - self.length
+                if before <= 0:
+                    raise CorruptRecordError(
+                        entry.path,
+                        entry.offset,
+                        f"Raft log entry {entry.index} of {length} bytes cannot hold "
+                        f"{self.length} bytes of packets, which the index lists for it",
+                    )
+                yield fd, start + before
+        except FileNotFoundError:
+            raise PurgedWhileReadingError(f"{entry.path.name} is removed") from None
+        except BlockingIOError:
+            raise
+        except OSError as error:
+            raise StorageError(f"cannot read {entry.path}: {error}") from error

@@ -7,9 +7,9 @@
 | `syntax_tree` | parsed queries and expressions |
 | `select_results`, `evaluation`, `conditions` | the results of SELECT |
 | `functions`, `gtid_functions` | the functions that expressions may call |
-| `show_results`, `binlog_events`, `event_info`, `replica_status` | the results of SHOW |
-| `status_values`, `server_lists` | status variables, and lists such as collations |
-| `tables`, `table_columns`, `source_list` | information_schema and performance_schema |
+| `show_results`, `binlog_events`, `replica_status` | the results of SHOW |
+| `server_lists` | lists such as collations |
+| `tables`, `table_columns`, `source_list` | status variables, information_schema and performance_schema |
 | `version_columns` | the columns in which server versions differ |
 | `administration`, `audit_text` | administrative statements, and their lines in the audit log |
 | `user_table` | how users and their grants are shown |

@@ -24,8 +24,11 @@ from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
 from kingbus.mysql.protocol import errors
-from kingbus.relay.filtering.packet_buffer import InvalidStartPositionError, UnfilterableTransactionError
-from kingbus.relay.filtering.unpacked_positions import SharedPositionError
+from kingbus.relay.filtering.packet_buffer import (
+    InvalidStartPositionError,
+    SharedPositionError,
+    UnfilterableTransactionError,
+)
 from kingbus.relay.log.ended_log import PointInTimeLog
 from kingbus.relay.log.log_end import BinlogStopPosition
 from kingbus.relay.log.outlines import WHOLE_BATCH_BYTES_MAX
@@ -42,11 +45,10 @@ from kingbus.relay.log.served_rows import (
 from kingbus.relay.replicas.dump.ahead_gate import AheadReaderGate
 from kingbus.relay.replicas.dump.closed_files import FirstFileGuard, NewestSourceFile
 from kingbus.relay.replicas.dump.filtered_output import TableFilteredDumpOutput
-from kingbus.relay.replicas.dump.gap_stops import list_pauses_before_error
+from kingbus.relay.replicas.dump.gap_stops import build_stop_error, list_pauses_before_error, select_stops_in_batch
 from kingbus.relay.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent
 from kingbus.relay.replicas.dump.next_packets import NewlyCommittedPackets
 from kingbus.relay.replicas.dump.output import ACK_REQUEST_INTERVAL_SECONDS, DumpOutput, DumpSink
-from kingbus.relay.replicas.dump.reader_stops import build_stop_error, select_stops_in_batch
 from kingbus.relay.replicas.dump.request import (
     STATE_ALL_SENT,
     STATE_FINISHED_FILE,

@@ -1,43 +1,75 @@
 """Sends the binlog to a replica whose user account may see only some tables (`--tables`).
 
 Every event must pass through the table filter in `filtering`, so events are never sent straight from disk, and the
-output is not shared with other replicas' streams.
+output is not shared with other replicas' streams. The filter is pure, so this module reads for it the bytes of large
+events and compressed transactions.
+
+The filter asks two questions about the log before the dump began. One is whether it removed all changes from an XA
+transaction that was prepared then. The filter is deterministic, so it is run again on the earlier binlog, going
+backwards in steps of about 1 MiB. The XA PREPARE is usually found in the first step. An archived binlog file is read
+from its start.
+
+The other is which views and triggers were created then. A dump runs this search once, when it first meets a statement
+of pt-table-checksum. Parts of the log whose stored summaries show no such DDL are not read.
 """
 
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from copy import copy
+from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import numpy as np
 import trio
 
+from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.base.pb.command_pb2 import EventBatch
+from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.mysql.binlog.checksum import CRC_BYTES
+from kingbus.mysql.binlog.errors import MalformedEventError
 from kingbus.mysql.binlog.event_types import HEARTBEAT_TYPES, EventType
+from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.header import EVENT_TYPE_OFFSET, FIRST_EVENT_POSITION, EventHeader
 from kingbus.mysql.protocol.programs import ClientProgram
+from kingbus.mysql.statements.side_effects import VIEW_OR_TRIGGER_DDL_KEYWORDS, ViewAndTriggerTracker
+from kingbus.mysql.statements.statement import parse_query_event
 from kingbus.relay.filtering.open_transaction import OpenTransaction
 from kingbus.relay.filtering.packet_buffer import (
     FilteredPackets,
     LargeEventPart,
     LengthenedTransactionMarker,
+    UnfilterableTransactionError,
     build_filler_event,
 )
 from kingbus.relay.filtering.row_runs import PACKET_EVENT_OFFSET
-from kingbus.relay.filtering.steps import FilterYieldPoint, ViewAndTriggerLookupRequest, XaTransactionLookupRequest
+from kingbus.relay.filtering.steps import (
+    FilterOutputItem,
+    FilterStep,
+    FilterYieldPoint,
+    ReadRequest,
+    UnpackRequest,
+    ViewAndTriggerLookupRequest,
+    XaTransactionLookupRequest,
+)
 from kingbus.relay.filtering.stream import TableFilteredBinlogStream
+from kingbus.relay.log.contents import (
+    BinlogContentSummary,
+    find_statements_with_words,
+    get_packet_event_types,
+    locate_batch_statements,
+    may_contain_statement_words,
+)
 from kingbus.relay.log.served_batch import DecodedEventBatch
-from kingbus.relay.log.served_rows import ReadableBinlog
+from kingbus.relay.log.served_rows import ARCHIVED_BATCH_INDEX_BASE, PurgedWhileReadingError, ReadableBinlog
+from kingbus.relay.log.walk import BinlogFileBatchIterator, BinlogScanStep, FilteredBinlogScanner
 from kingbus.relay.replicas.dump.adapter import MariadbEventAdapter
-from kingbus.relay.replicas.dump.filter_steps import FilterSteps
 from kingbus.relay.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent, StoredPacketRange
 from kingbus.relay.replicas.dump.output import DumpOutput, DumpSink
-from kingbus.relay.replicas.dump.prepared_search import XaPrepareSearch
 from kingbus.relay.replicas.dump.request import DumpProgress, DumpRequest
 from kingbus.relay.replicas.dump.resumption import build_resumption_events, decodes_rows
 from kingbus.relay.replicas.dump.session import DumpSession
-from kingbus.relay.replicas.dump.trigger_search import find_views_and_triggers
 
 HEARTBEAT_SPACING_BYTES: Final = 64 << 20
 """While the table filter drops a long transaction's events, a CDC client gets heartbeats only at binlog positions that
@@ -48,6 +80,53 @@ _TRIGGER_SEARCH_HOLD_SECONDS: Final = 2.0
 """For how many seconds the table filter holds back the first events of a transaction while it searches older binlog
 files for triggers. The search may lead to refusing the transaction, and then none of it should have been sent.
 """
+
+SEARCHED_ARCHIVE_FILES_MAX: Final = 8
+BACKWARD_SEARCH_STEP_BYTES: Final = 1 << 20
+
+_SCAN_RETRIES_AFTER_PURGE_MAX: Final = 3
+
+
+class FilterSteps:
+    """The output of `stream` for some packets of `batch`, which belongs to the file with the ordinal `file`."""
+
+    def __init__(
+        self,
+        log: ReadableBinlog,
+        file: int,
+        stream: TableFilteredBinlogStream,
+        batch: DecodedEventBatch,
+        packets: range,
+    ) -> None:
+        self._log = log
+        self._file = file
+        steps = stream.filter_packets(batch, batch.packets, batch.packet_offsets, packets)
+        self._advance: Callable[[], FilterStep | None] = partial(next, steps, None)
+        self._is_long = False
+
+    async def next(self) -> FilterOutputItem | None:
+        """Return the filter's next item, or None after the last. Raises the errors of `filter_packets`."""
+        step = await self._log.in_thread(self._advance) if self._is_long else self._advance()
+        while isinstance(step, (ReadRequest, UnpackRequest)):
+            if isinstance(step, UnpackRequest):
+                step.events = self._log.large_events.unpack(self._file, step.position, step.transaction)
+                step = self._advance()
+            elif step.is_statement:
+                async with self._log.large_events.budgets.whole_statements:
+                    await _read_requested_bytes(step)
+                    step = await self._log.in_thread(self._advance)
+            else:
+                await _read_requested_bytes(step)
+                step = self._advance()
+        self._is_long = step is FilterYieldPoint.LONG
+        return step
+
+
+async def _read_requested_bytes(request: ReadRequest) -> None:
+    try:
+        request.answer = await request.excerpt.read_all()
+    except MalformedEventError as error:
+        request.answer = error
 
 
 class TableFilteredDumpOutput(DumpOutput):
@@ -286,3 +365,139 @@ def _find_heartbeat_packet(batch: DecodedEventBatch, first: int, last: int) -> i
     packet = packets[bisect_right(packets, mark, key=batch.get_event_binlog_position) - 1]
     size = EventHeader.decode(batch.packets[int(batch.packet_offsets[packet]) + PACKET_EVENT_OFFSET :]).size
     return packet if batch.get_event_binlog_position(packet) + size > mark else None
+
+
+@dataclass(eq=False, repr=False)
+class XaPrepareSearch:
+    """Searches the binlog backwards for the XA PREPARE of the transaction `xid`, to learn whether a replica's table
+    filter removed all its changes. `pause` is called between steps, for example to send heartbeats.
+    """
+
+    relay: ReadableBinlog
+    patterns: TablePatterns
+    xid: bytes
+    pause: Callable[[], Awaitable[None]]
+
+    async def were_all_changes_filtered_out(self, ordinal: int, position: int) -> bool:
+        """Return whether the user's table filter removed all changes from the XA transaction that was last prepared
+        under this XID before the given binlog file and position.
+
+        Return False if the log no longer has that XA PREPARE.
+        """
+        file, archived = self.relay.state.file(ordinal), 0
+        while file is not None and archived < SEARCHED_ARCHIVE_FILES_MAX:
+            is_archived = file.first_index >= ARCHIVED_BATCH_INDEX_BASE
+            found = await self._search_file_for_xa_prepare(
+                file, position, position if is_archived else BACKWARD_SEARCH_STEP_BYTES
+            )
+            if found is not None:
+                return found
+            file, archived = self.relay.state.file(file.ordinal - 1), archived + is_archived
+            position = 0 if file is None else file.end_position
+        return False
+
+    async def _search_file_for_xa_prepare(self, file: FileRow, position: int, stretch_bytes: int) -> bool | None:
+        before = position
+        while before > file.cut_position:
+            start = max(before - stretch_bytes, file.cut_position)
+            walk = await BinlogFileBatchIterator.starting_at_position(self.relay, file, start, end=position)
+            found = await self._search_batches_for_xa_prepare(walk, before)
+            if found is not None:
+                return found
+            before = start
+        return None
+
+    def _create_filtered_stream(self, file: FileRow) -> TableFilteredBinlogStream:
+        stream = TableFilteredBinlogStream(self.patterns)
+        stream.out.is_for_mysql = True
+        stream.out.crc_bytes = CRC_BYTES if file.start.checksum_algorithm else 0
+        return stream
+
+    async def _search_batches_for_xa_prepare(self, walk: BinlogFileBatchIterator, before: int) -> bool | None:
+        """Run the table filter over the batches of events from `walk` that begin before the binlog position `before`.
+
+        Return whether the filter removed all changes from the XA transaction that is searched for, or None if that
+        transaction is not in these batches.
+        """
+        stream, is_open = self._create_filtered_stream(walk.file), False
+        while (row := await walk.next_batch_metadata()) is not None:
+            first, last = 0 if is_open else row.batch_row.first_transaction, row.batch_row.packets
+            if row.batch_row.start_position >= before:
+                if not (is_open and row.batch_row.begins_in_transaction):
+                    break
+                last = min(row.batch_row.first_transaction, last)
+            if first < last:
+                is_open = await self._run_filter_on_packets(
+                    stream, walk.file, await walk.read_outline(row), first, last
+                )
+        return stream.emptied_xa_transactions.get(self.xid)
+
+    async def _run_filter_on_packets(
+        self, stream: TableFilteredBinlogStream, file: FileRow, batch: DecodedEventBatch, first: int, last: int
+    ) -> bool:
+        """Run the table filter over the batch's packets `first` to `last` - 1, and return False if the last transaction
+        could not be filtered.
+
+        A transaction that cannot be filtered is ignored here. It stopped the replica earlier, so the replica must have
+        skipped it to get to its current position.
+        """
+        while first < last:
+            if batch.event_start_mask[first]:
+                # The position identifies a compressed transaction. `move_to` would forget the prepared transactions.
+                stream.position = batch.get_event_binlog_position(first)
+            steps = FilterSteps(self.relay, file.ordinal, stream, batch, range(first, last))
+            try:
+                while await steps.next() is not None:
+                    await self.pause()
+            except UnfilterableTransactionError:
+                starts = batch.transaction_packets
+                first = int(starts[starts > stream.packet].min(initial=last))
+                stream.discard_refused_transaction()
+            else:
+                return True
+        return False
+
+
+async def find_views_and_triggers(
+    log: ReadableBinlog, end: tuple[int, int], pause: Callable[[], Awaitable[None]]
+) -> ViewAndTriggerTracker:
+    """Scan the binlog up to `end` (a file number and position), and return the views and triggers that its DDL
+    statements create.
+
+    `pause` is called between the steps of the scan, for example to send heartbeats.
+    """
+    for _ in range(_SCAN_RETRIES_AFTER_PURGE_MAX):
+        # Restart the scan if a binlog file is purged while it is being read, which can happen to the oldest file at any
+        # time.
+        with suppress(PurgedWhileReadingError):
+            return await _scan_log_for_triggers(log, end, pause)
+    return await _scan_log_for_triggers(log, end, pause)
+
+
+async def _scan_log_for_triggers(
+    log: ReadableBinlog, end: tuple[int, int], pause: Callable[[], Awaitable[None]]
+) -> ViewAndTriggerTracker:
+    found = ViewAndTriggerTracker()
+
+    def needs(gtids: GtidSet, contents: BinlogContentSummary | None) -> bool:
+        return may_contain_statement_words(gtids, contents, found.relevant_keywords)
+
+    files = [each for each in log.state.files if each.ordinal <= end[0]]
+    archived = sum(each.first_index >= ARCHIVED_BATCH_INDEX_BASE for each in files)
+    steps = FilteredBinlogScanner(log, files[max(archived - SEARCHED_ARCHIVE_FILES_MAX, 0) :], needs, end=end)
+    while (step := await steps.next()) is not None:
+        if step.rows_and_batches:
+            await log.in_thread(partial(_collect_trigger_statements, step, found))
+        await pause()
+    return found
+
+
+def _collect_trigger_statements(step: BinlogScanStep, found: ViewAndTriggerTracker) -> None:
+    crc_bytes = CRC_BYTES if step.file.start.checksum_algorithm else 0
+    for row, batch in step.rows_and_batches:
+        types = get_packet_event_types(batch, row.batch_row.packets)
+        plain = locate_batch_statements(batch, types, crc_bytes=crc_bytes)[0]
+        packets = np.union1d(plain, np.flatnonzero(types == EventType.QUERY_COMPRESSED))
+        for _, event in find_statements_with_words(VIEW_OR_TRIGGER_DDL_KEYWORDS, batch, packets, crc_bytes=crc_bytes):
+            with suppress(MalformedEventError):
+                found.track_statement(parse_query_event(event))

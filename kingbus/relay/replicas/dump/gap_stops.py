@@ -3,12 +3,16 @@
 A replica that reports the gap's GTIDs as its own continues. A replica that uses file and position is always stopped, as
 is every replica at a gap that no GTID set describes. The error then says where the log goes on, in the file names that
 this replica sees. This module does no I/O.
+
+A reader may also have to stop at a transaction of a new source; see `relay.state.reader_stops`.
 """
 
 import math
+from collections.abc import Sequence
 from typing import Final
 
-from kingbus.base.pb.record_pb2 import FileRow
+from kingbus.base.pb.command_pb2 import ReaderStop
+from kingbus.base.pb.record_pb2 import BatchRow, FileRow
 from kingbus.base.texts import escape_and_truncate
 from kingbus.mysql.binlog.gtid import GtidSet, ReplicaGtids, SkippedGtids
 from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
@@ -17,6 +21,7 @@ from kingbus.relay.log.served_rows import ReadOnlyChannelState
 from kingbus.relay.replicas.dump.request import DumpRefusedError, DumpRequest, refused
 from kingbus.relay.replicas.dump.unreceived_files import find_file_after_unreceived
 from kingbus.relay.state.gaps import missing_before
+from kingbus.relay.state.reader_stops import describe_reader_stops
 
 _QUOTED_GTID_SET_CHARS_MAX: Final = 250
 """The GTID set in an error message to a replica is cut to this many characters, because a replica shows only 512
@@ -27,6 +32,9 @@ DELIVERY_SECONDS: Final = 2.0
 that it has queued, and by default it takes them from that queue twice a second.
 """
 _PAUSE_SECONDS_MIN: Final = 0.01
+
+_REASON_CHARACTERS_MAX: Final = 250
+"""A replica shows only 512 characters of an error."""
 
 
 def list_pauses_before_error(request: DumpRequest, error: errors.MySQLError, silent_seconds: float) -> list[float]:
@@ -107,3 +115,23 @@ def error_for_purged_file_before_gap(request: DumpRequest, state: ReadOnlyChanne
     if not (first.follows_gap and 0 < ordinal < first.ordinal):
         return None
     return refused(errors.file_before_gap_purged_error(describe_file_start(request, first)))
+
+
+def select_stops_in_batch(
+    stops: Sequence[ReaderStop], request: DumpRequest, file: FileRow, row: BatchRow
+) -> list[ReaderStop]:
+    """Return the stops in this batch that concern the reader's tables, in the order of the log."""
+    tables = request.tables
+    return [
+        each
+        for each in stops
+        if (each.epoch, each.file_name) == (file.epoch, file.name)
+        and row.start_position <= each.position < row.end_position
+        and (tables is None or not each.table or tables.matches(each.schema, each.table))
+    ]
+
+
+def build_stop_error(stop: ReaderStop) -> DumpRefusedError:
+    reason = describe_reader_stops([stop], _REASON_CHARACTERS_MAX)
+    text = f"The next transaction could give this reader wrong rows: {reason}. `kingbus status` says how to go on"
+    return refused(errors.fatal_dump_error(text, errors.DumpStopReason.READER_STOP))

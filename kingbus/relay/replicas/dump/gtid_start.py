@@ -6,10 +6,9 @@ from dataclasses import replace
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.protocol import errors
 from kingbus.relay.log.served_rows import ReadOnlyChannelState, decode_cached_gtid_set
-from kingbus.relay.replicas.dump.early_offsets import explain_early_offset
 from kingbus.relay.replicas.dump.position_start import find_start_in_file
 from kingbus.relay.replicas.dump.request import DumpRequest, ReplicaAheadOfNodeError, refused
-from kingbus.relay.replicas.dump.start import DumpStartPosition
+from kingbus.relay.replicas.dump.start import DumpStartPosition, explain_early_offset
 from kingbus.relay.state.gaps import gtids_purged_before_first_file
 from kingbus.relay.state.source_variables import gtids_by_position
 

@@ -11,7 +11,6 @@ from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
 from kingbus.mysql.protocol import errors
 from kingbus.mysql.protocol.errors import MySQLError
 from kingbus.relay.log.served_rows import ReadOnlyChannelState
-from kingbus.relay.replicas.dump.early_offsets import explain_early_file
 from kingbus.relay.replicas.dump.file_heads import find_skipped_start, may_yet_skip_start
 from kingbus.relay.replicas.dump.gap_stops import (
     describe_file_start,
@@ -26,7 +25,7 @@ from kingbus.relay.replicas.dump.namesakes import (
     point_to_namesake,
 )
 from kingbus.relay.replicas.dump.request import DumpRefusedError, DumpRequest, ReplicaAheadOfNodeError, refused
-from kingbus.relay.replicas.dump.start import DumpStartPosition
+from kingbus.relay.replicas.dump.start import DumpStartPosition, explain_early_file
 from kingbus.relay.replicas.dump.unreceived_files import find_file_after_unread_end, find_file_after_unreceived
 from kingbus.relay.state.contents import may_repeat_received_transactions
 from kingbus.relay.state.rising_names import get_next_file_name, is_made_by_relay

@@ -1,6 +1,11 @@
-"""Defines the request, the progress and the errors of a binlog dump, the stream of events to one replica."""
+"""Defines the request, the progress and the errors of a binlog dump, the stream of events to one replica.
 
-from collections.abc import Awaitable, Callable
+A changed list of tables (`--tables`) is passed to a library's running dump, which adopts it between two transactions.
+The dump must not end instead. Debezium's offset is a transaction's start and a count of its events, also after the
+transaction's last row. With another list, that count would lead to another event.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -16,7 +21,6 @@ from kingbus.mysql.protocol.programs import ClientProgram
 from kingbus.mysql.servers.copies import StateWithCopies, find_rest_of_copy, select_needless_gtids
 from kingbus.relay.log.log_end import BinlogStopPosition
 from kingbus.relay.log.served_rows import ReadableBinlog
-from kingbus.relay.replicas.dump.list_change import TableListChange
 from kingbus.relay.state.rising_names import MonotonicFileNames
 
 STATE_STARTING: Final = "Waiting to start"
@@ -33,6 +37,25 @@ where MySQL has an equivalent state.
 
 type LookAtSource = Callable[[int, str, int], Awaitable[SourceSight]]
 """Returns what the source of an epoch has at a position of one of its files."""
+
+
+class TableListChange:
+    """The newest list of a dump's user. The listener calls `offer`, and the dump calls `take` if `is_pending`."""
+
+    def __init__(self) -> None:
+        self.is_pending = False
+        self._offered: Sequence[str] | None = None
+        self._patterns: TablePatterns | None = None
+
+    def offer(self, tables: Sequence[str], *, at_login: Sequence[str], ignore_case: bool) -> None:
+        """Note the user's present list, which is empty for all tables."""
+        if tables != (at_login if self._offered is None else self._offered):
+            self._patterns = TablePatterns.from_patterns(tables, ignore_case=ignore_case) if tables else None
+            self._offered, self.is_pending = tables, True
+
+    def take(self) -> TablePatterns | None:
+        self.is_pending = False
+        return self._patterns
 
 
 async def look_at_no_source(_epoch: int, _name: str, _position: int) -> SourceSight:

@@ -37,9 +37,7 @@ from kingbus.mysql.binlog.mariadb_order import mariadb_position_at_end
 from kingbus.mysql.protocol import errors
 from kingbus.relay.log.served_batch import DecodedEventBatch
 from kingbus.relay.log.served_rows import IndexedBatchMetadata, ReadOnlyChannelState, decode_cached_gtid_set
-from kingbus.relay.replicas.dump.adapter import MariadbEventAdapter
-from kingbus.relay.replicas.dump.conversion import EventConversion
-from kingbus.relay.replicas.dump.emptier import TransactionEmptier
+from kingbus.relay.replicas.dump.adapter import MariadbEventAdapter, TransactionEmptier
 from kingbus.relay.replicas.dump.gap_stops import error_for_gap_before_file
 from kingbus.relay.replicas.dump.made_events import (
     HEARTBEAT_V1_POSITION_MAX,
@@ -51,7 +49,7 @@ from kingbus.relay.replicas.dump.made_events import (
 )
 from kingbus.relay.replicas.dump.mariadb_start import error_for_new_domain
 from kingbus.relay.replicas.dump.next_packets import NewlyCommittedPackets, SharedPackets
-from kingbus.relay.replicas.dump.reader_memory import ReaderMemory
+from kingbus.relay.replicas.dump.reader_memory import EventConversion, ReaderMemory
 from kingbus.relay.replicas.dump.readers_log import ReadersLog
 from kingbus.relay.replicas.dump.request import DumpRefusedError, DumpRequest, refused
 from kingbus.relay.replicas.dump.same_server import would_skip_same_server_id_events

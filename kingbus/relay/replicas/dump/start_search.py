@@ -26,10 +26,9 @@ from kingbus.mysql.binlog.mariadb_gtid import MariadbGtidPosition, make_domain_s
 from kingbus.mysql.protocol import errors
 from kingbus.mysql.protocol.errors import MySQLError
 from kingbus.relay.log.served_rows import ReadableBinlog
-from kingbus.relay.replicas.dump.ahead_gate import AheadReaderGate
+from kingbus.relay.replicas.dump.ahead_gate import AheadReaderGate, find_transaction
 from kingbus.relay.replicas.dump.file_heads import read_description
 from kingbus.relay.replicas.dump.head_start import CLOCK_TOLERANCE_SECONDS, AheadReplicaTracker, GtidArrivalForecast
-from kingbus.relay.replicas.dump.late_arrivals import find_transaction
 from kingbus.relay.replicas.dump.output import DumpOutput, DumpSink
 from kingbus.relay.replicas.dump.position_start import error_for_position_in_gap, refuse_start
 from kingbus.relay.replicas.dump.request import (

@@ -3,24 +3,35 @@ binlog file names, GTID sets and variables instead of the source's.
 
 The text edits are in `source_statements` and `source_answers`; this module supplies one session's values and queries
 the source where needed. It must not depend on how the client's commands are dispatched.
+
+The statements with which Debezium checks its stored offset are followed, to learn what kind of offset that is. With
+GTIDs in its offset, Debezium subtracts them from the server's, and then compares the rest with `gtid_purged`. Without
+any, it looks for its file in SHOW BINARY LOGS, and then makes `gtid_purged` the beginning of its set.
+
+A query for the source's position waits for transactions that the relay's readers can already have. A source sends a
+transaction before it commits it, and with semi-sync it then waits for acknowledgements. Debezium's read-only
+incremental snapshot assumes that a query after SHOW BINARY LOG STATUS sees every change that it has streamed. If the
+query does not, Debezium delivers the old row after the new one.
 """
 
 import re
 from dataclasses import dataclass
 from typing import Final, Protocol, cast
 
-from kingbus.mysql.binlog.gtid import GtidSet
+import trio
+
+from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid
 from kingbus.mysql.binlog.mariadb_gtid import MYSQL
-from kingbus.mysql.protocol.errors import MySQLError, not_supported_error
+from kingbus.mysql.protocol.errors import MySQLError, not_supported_error, source_unavailable_error
 from kingbus.mysql.protocol.raw_result import RawResult
 from kingbus.mysql.protocol.resultset import ResultSet
 from kingbus.mysql.protocol.versions import ServerVersion, parse_server_version
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
+from kingbus.mysql.servers.server_info import parse_gtid_owned
+from kingbus.mysql.servers.statement_link import PassThroughConnection
 from kingbus.relay.accounts.users import REPLICATION
 from kingbus.relay.replicas.dump.readers_log import ReadersLog
 from kingbus.relay.replicas.proxy import source_answers
-from kingbus.relay.replicas.proxy.offset_checks import OffsetCheck
-from kingbus.relay.replicas.proxy.pending_commits import wait_for_commits
 from kingbus.relay.replicas.proxy.source_session import SourceSession
 from kingbus.relay.replicas.proxy.source_statements import (
     FILE_NAME_PARAMETER_SQL,
@@ -54,6 +65,43 @@ _GTID_PURGED_VARIABLE: Final = "@kingbus_gtid_purged"
 """In a prepared statement that is forwarded to the source, `@@gtid_purged` is replaced by this user variable, which is
 set to the relay's value before each execution. A constant would be outdated after a purge.
 """
+
+_PURGED_QUERY: Final = b"SELECT @@global.gtid_purged"
+_SUBTRACTION_PATTERN: Final = re.compile(rb"SELECT GTID_SUBTRACT\('[^']*+', '([^']*+)'\)")
+
+COMMIT_WAIT_SECONDS_MAX: Final = 15.0
+"""Longer than a source waits for a semi-sync replica by default."""
+_FIRST_PAUSE_SECONDS: Final = 0.001
+_PAUSE_SECONDS_MAX: Final = 0.1
+
+
+class OffsetCheck:
+    """What one session has shown of its connector's offset."""
+
+    def __init__(self) -> None:
+        self._has_offset = False
+        self._gtids: bytes | None = None
+
+    def note_file_list(self) -> None:
+        """Record that the session has asked for the list of files."""
+        self._has_offset = True
+
+    def note_statement(self, sql: bytes) -> None:
+        """Record the offset, if `sql` is the session's first subtraction."""
+        if not self._has_offset and (found := _SUBTRACTION_PATTERN.fullmatch(sql)):
+            self._has_offset, self._gtids = True, found[1]
+
+    def answer(self, sql: bytes, log: ReadersLog) -> str | None:
+        """Return the value of `gtid_purged` if `sql` asks for it as part of the check, and otherwise None."""
+        if sql != _PURGED_QUERY or not self._has_offset:
+            return None
+        try:
+            offset = None if self._gtids is None else GtidSet.parse(self._gtids.decode("ascii", "replace"))
+        except MalformedGtidSetError:
+            return None
+        # With a position, Debezium asks only once.
+        self._has_offset = offset is not None
+        return str(log.purged_gtids_for_connector(offset))
 
 
 class ShownLog(Protocol):
@@ -243,3 +291,26 @@ class ForwardedQueryRewriter:
         except MySQLError:
             return held
         return source_answers.append_newer_source_files(held, at_source, served_name) if at_source else held
+
+
+async def wait_for_commits(link: PassThroughConnection, relayed: GtidSet) -> None:
+    """Wait until the source on the idle `link` has committed those of `relayed` that it is committing now.
+
+    Raises MySQLError if that takes too long.
+    """
+    deadline, pause = trio.current_time() + COMMIT_WAIT_SECONDS_MAX, _FIRST_PAUSE_SECONDS
+    pending = relayed
+    while pending := (await _fetch_owned_gtids(link)).intersect(pending):
+        if trio.current_time() >= deadline:
+            raise source_unavailable_error(
+                f"{link.address} has not committed {format_gtid(*next(pending.runs())[:3])} within "
+                f"{COMMIT_WAIT_SECONDS_MAX:.0f} s, although readers may have that transaction. Check whether it waits "
+                "for a semi-sync replica, and try again"
+            )
+        await trio.sleep(pause)
+        pause = min(2 * pause, _PAUSE_SECONDS_MAX)
+
+
+async def _fetch_owned_gtids(link: PassThroughConnection) -> GtidSet:
+    result = await link.ask("SELECT @@global.gtid_owned")
+    return parse_gtid_owned(str(result.rows[0][0] or "") if result and result.rows else "")

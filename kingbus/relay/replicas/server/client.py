@@ -53,11 +53,14 @@ from kingbus.relay.accounts.users import REPLICATION, QueryForwardingAccount
 from kingbus.relay.replicas.connections import PROCESSLIST_INFO_CHARACTERS_MAX, QUERY, SLEEP, Connection
 from kingbus.relay.replicas.proxy.pass_through import ClientCommandRouter
 from kingbus.relay.replicas.proxy.source_session import SourceSession
-from kingbus.relay.replicas.server.client_dump import ReplicaBinlogStreamer
+from kingbus.relay.replicas.server.client_dump import (
+    ReplicaBinlogStreamer,
+    build_dump_request,
+    build_identity_only_request,
+)
 from kingbus.relay.replicas.server.client_login import ClientAuthenticator
 from kingbus.relay.replicas.server.client_wire import ClientGoneError, ClientProtocolStream
 from kingbus.relay.replicas.server.context import ServerContext
-from kingbus.relay.replicas.server.dump_command import build_dump_request, build_identity_only_request
 from kingbus.relay.replicas.server.served_properties import FALLBACK_SERVER_VERSION
 from kingbus.relay.retention.departures import classify_replica_refusal
 from kingbus.relay.sql.audit_text import describe_kill_for_audit

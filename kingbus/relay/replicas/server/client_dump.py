@@ -1,40 +1,140 @@
 """Runs the binlog stream on a replica's connection, reads the replica's semi-sync acknowledgements, and chooses the
 error with which the stream ends.
+
+The `DumpRequest` is built from the replica's COM_BINLOG_DUMP or COM_BINLOG_DUMP_GTID command and the user variables
+that it set beforehand, such as its heartbeat period.
+
+If a replica receives only some tables (`--tables`), that is recorded in the cluster, so that this incomplete server is
+never promoted to source.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from typing import Final
 
 import trio
 
 from kingbus.base import metrics
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.base.log import get_logger
+from kingbus.base.texts import escape_and_truncate
 from kingbus.cluster.storage.errors import CorruptRecordError
-from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.mysql.binlog.mariadb_gtid import MARIADB
+from kingbus.mysql.binlog.gtid import GtidSet, ReplicaGtids
+from kingbus.mysql.binlog.header import FIRST_EVENT_POSITION
+from kingbus.mysql.binlog.mariadb_gtid import MARIADB, MariadbGtidPosition
+from kingbus.mysql.protocol.commands import BinlogDumpCommand, BinlogDumpGtidCommand
+from kingbus.mysql.protocol.constants import MARIADB_SEND_ANNOTATE_ROWS, DumpFlag
 from kingbus.mysql.protocol.errors import (
     MySQLError,
     ProtocolError,
     duplicate_replica_id_error,
     fatal_dump_error,
+    gtid_mode_not_on_error,
     internal_error,
     mariadb_duplicate_replica_id_error,
     next_binlog_purged_error,
+    unknown_command_error,
 )
 from kingbus.mysql.protocol.programs import ClientProgram
+from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.relay.filtering.changelog_tables import PatternsWithGhostChangelogs
 from kingbus.relay.replicas.connections import Connection, RunningDump
-from kingbus.relay.replicas.dump.request import STATE_ALL_SENT, DumpProgress, DumpRequest
+from kingbus.relay.replicas.dump.request import (
+    STATE_ALL_SENT,
+    DumpProgress,
+    DumpRequest,
+    decode_gtid_set,
+    parse_mariadb_gtid_position,
+)
 from kingbus.relay.replicas.server.context import ServerContext
-from kingbus.relay.replicas.server.filter_record import record_replica_has_table_filter
+from kingbus.relay.replicas.server.served_properties import ClientVisibleProperties
 from kingbus.relay.replicas.wire.streams import ReplicaStreamWriter, Stream, get_unwrapped_socket
+from kingbus.relay.sql.session import Session
 
 RECEIVE_BUFFER_BYTES = 64 * 1024
 
 _log = get_logger("binlog_server")
+
+FILTER_RECORD_RENEW_SECONDS: Final = 1.0
+
+
+def build_identity_only_request(
+    command: BinlogDumpCommand | BinlogDumpGtidCommand, session: Session, *, is_server: bool
+) -> DumpRequest:
+    """Build a `DumpRequest` with only the replica's server id and UUID. It is used to record which replica was refused
+    when its binlog request was invalid or not allowed.
+    """
+    return DumpRequest(
+        kind="position",
+        non_blocking=_is_non_blocking_dump(command),
+        server_id=command.server_id,
+        replica_uuid=escape_and_truncate(session.user_variables.replica_uuid),
+        is_server=is_server,
+    )
+
+
+def _is_non_blocking_dump(command: BinlogDumpCommand | BinlogDumpGtidCommand) -> bool:
+    """Return whether the client wants the binlog stream to end at the newest event instead of waiting for more. As in
+    MySQL, server id 0 implies this.
+    """
+    return bool(command.flags & DumpFlag.NON_BLOCK) or command.server_id == 0
+
+
+def build_dump_request(
+    command: BinlogDumpCommand | BinlogDumpGtidCommand, session: Session, *, is_server: bool = False
+) -> DumpRequest:
+    """Combine a replica's COM_BINLOG_DUMP or COM_BINLOG_DUMP_GTID command with its session's user variables into a
+    `DumpRequest`. Raises MySQLError if the command cannot be served.
+
+    `is_server` says that the client is a database server and not a CDC tool.
+    """
+    properties = session.properties
+    variables = session.user_variables
+    gtid_set: ReplicaGtids | None = None
+    until: MariadbGtidPosition | None = None
+    is_mariadb = properties.flavor == MARIADB
+    if is_mariadb and isinstance(command, BinlogDumpGtidCommand):
+        raise unknown_command_error()
+    if is_mariadb and variables.mariadb_position is not None:
+        gtid_set = parse_mariadb_gtid_position(variables.mariadb_position)
+        if variables.mariadb_until is not None:
+            until = parse_mariadb_gtid_position(variables.mariadb_until)
+    elif isinstance(command, BinlogDumpGtidCommand):
+        if properties.gtid_mode != "ON":
+            raise gtid_mode_not_on_error(properties.gtid_mode)
+        gtid_set = decode_gtid_set(command.gtid_set)
+    flags = command.flags
+    return DumpRequest(
+        kind="position" if gtid_set is None else "gtid",
+        # A MariaDB replica that uses GTIDs also sends a binlog file and position when it reconnects. Ignore them,
+        # because its GTID position takes precedence.
+        file_name="" if isinstance(gtid_set, MariadbGtidPosition) else command.file,
+        position=FIRST_EVENT_POSITION if isinstance(gtid_set, MariadbGtidPosition) else command.position,
+        gtid_set=gtid_set,
+        mariadb_capability=variables.mariadb_capability,
+        until=until,
+        strict=str(variables.get("slave_gtid_strict_mode") or 0) not in {"0", "OFF"},
+        ignores_duplicates=str(variables.get("slave_gtid_ignore_duplicates") or 0) not in {"0", "OFF"},
+        wants_annotations=is_mariadb and bool(flags & MARIADB_SEND_ANNOTATE_ROWS),
+        non_blocking=_is_non_blocking_dump(command),
+        # Ignore MySQL's flag for version 2 heartbeat events if the client or the source is MariaDB, where the same bit
+        # has another meaning.
+        heartbeat_v2_accepted=bool(flags & DumpFlag.USE_HEARTBEAT_EVENT_V2)
+        and not variables.uses_mariadb_dump_flags
+        and not is_mariadb,
+        heartbeat_period_s=variables.heartbeat_period_s,
+        checksum=variables.checksum,
+        server_id=command.server_id,
+        replica_uuid=escape_and_truncate(variables.replica_uuid),
+        is_server=is_server,
+        rising_names=properties.rising_names if isinstance(properties, ClientVisibleProperties) else None,
+        is_connector=isinstance(properties, ClientVisibleProperties) and properties.is_for_connector,
+        # Ignore the replica's request for semi-sync if the relay does not offer it, as a MySQL source without the
+        # semi-sync plugin would.
+        semi_sync=variables.wants_semi_sync and session.offers_semi_sync,
+    )
 
 
 class ReplicaBinlogStreamer:
@@ -200,3 +300,31 @@ class ReplicaBinlogStreamer:
         finally:
             sink.shorten_send_timeout()
         gone.cancel()
+
+
+async def record_replica_has_table_filter(connection: Connection, request: DumpRequest, nursery: trio.Nursery) -> None:
+    """Record in the cluster that a replica server receives only some tables (`--tables`), so that it is never promoted
+    to source. The record is written before the dump begins, and renewed while the dump runs.
+
+    `nursery` runs the renewal, and must end with the dump. Raises MySQLError, also if the list is refused.
+    """
+    login, session = connection.account_at_login, connection.session
+    if login is None or session is None or not (login.tables and request.is_server):
+        return
+    key = derive_server_identity(request.replica_uuid, request.server_id)
+    if login.end is None:  # A recovery has checked its own list.
+        await session.properties.administration.check_table_filter(key, login)
+    note = partial(session.properties.administration.record_table_filtered_replica, key, login.name)
+    await note()
+    nursery.start_soon(_keep_renewing_table_filter_record, note)
+
+
+async def _keep_renewing_table_filter_record(note: Callable[[], Awaitable[None]]) -> None:
+    """Keep rewriting the cluster's record that a replica receives only some tables. An operator clears that record by
+    declaring the server's data complete again, which must not last while the server still replicates through the
+    filter.
+    """
+    while True:
+        await trio.sleep(FILTER_RECORD_RENEW_SECONDS)
+        with suppress(MySQLError):
+            await note()

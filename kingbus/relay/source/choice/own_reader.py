@@ -4,7 +4,7 @@ Each read has a time limit, and the next one goes on where it ended. Earlier res
 the last harmless transaction unchanged, because a server that was reset or restored uses its GTIDs again.
 
 `LaterDdlReader` looks for the old source's DDL that follows a new server's first change in that server's log, with
-GTIDs. DML that was logged as a statement counts as DDL here, if `mysql.statements.dependence` names it.
+GTIDs. DML that was logged as a statement counts as DDL here, if `mysql.statements.additions` names it.
 """
 
 import contextlib

@@ -9,7 +9,7 @@ data. It needs no decision. Every other transaction is named, and the operator d
 Readers can get the new server's changes only after the old server's later ones, which is not the order in which that
 server applied them. So the first offer is a gap, unless that order is proven not to matter: all of the changes are
 additions (see `mysql.statements.additions`), and the old server has since logged nothing that
-`mysql.statements.dependence` names.
+`mysql.statements.additions` names.
 """
 
 from collections.abc import Collection, Iterable, Mapping

@@ -21,11 +21,11 @@ from kingbus.mysql.binlog.event_types import EventType as Type
 from kingbus.mysql.binlog.excerpts import BytesInMemory
 from kingbus.mysql.binlog.header import EventHeader
 from kingbus.mysql.statements.query_events import QueryEvent
+from kingbus.relay.filtering.event_filter import SavepointRenamer
 from kingbus.relay.filtering.packet_buffer import FilteredPackets, LargeEventPart, UnfilterableTransactionError
-from kingbus.relay.filtering.savepoints import SavepointRenamer
 from kingbus.relay.filtering.steps import ReadRequest, UnpackRequest
 from kingbus.relay.filtering.stream import TableFilteredBinlogStream
-from kingbus.relay.log import unpacking
+from kingbus.relay.log import large_events
 from kingbus.relay.log.large_events import LargeEventMemory, NodeBudgets
 from kingbus.relay.replicas.dump.transaction_bounds import build_unfilterable_error
 
@@ -257,7 +257,7 @@ def test_events_that_span_several_packets_are_filtered_correctly(more, compresse
 
 
 def test_a_compressed_transaction_is_not_held_in_memory(monkeypatch):
-    monkeypatch.setattr(unpacking, "BLOCKS_BYTES_MAX", 4 << 20)
+    monkeypatch.setattr(large_events, "BLOCKS_BYTES_MAX", 4 << 20)
     events, _ = statement([OWN], [(0, 1 << 18)] * 256)
     stored = [GTID, payload([query(b"BEGIN"), *events, XID])]
     tracemalloc.start()

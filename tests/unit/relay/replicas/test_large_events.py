@@ -16,7 +16,7 @@ import zstandard
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.mysql.binlog.artificial import build_event
 from kingbus.mysql.binlog.event_types import EventType as Type
-from kingbus.relay.log import large_events, unpacking
+from kingbus.relay.log import large_events
 from kingbus.relay.log.outlines import BatchOutline
 from kingbus.relay.log.served_rows import SHARED_BYTES
 from kingbus.relay.replicas.dump.dump import run_binlog_dump
@@ -131,8 +131,8 @@ class ForgetfulReader(Reader):
 @pytest.fixture
 def small_budgets(monkeypatch):
     """Leave room for one unpacker and few blocks, so that readers who go on must have them made again."""
-    monkeypatch.setattr(unpacking, "UNPACKERS_BYTES_MAX", 0)
-    monkeypatch.setattr(unpacking, "BLOCKS_BYTES_MAX", 4 * MIB)
+    monkeypatch.setattr(large_events, "UNPACKERS_BYTES_MAX", 0)
+    monkeypatch.setattr(large_events, "BLOCKS_BYTES_MAX", 4 * MIB)
 
 
 @pytest.mark.usefixtures("small_budgets")
@@ -179,7 +179,7 @@ async def test_stalled_readers_of_large_events_hold_little_memory_and_delay_nobo
         await dump(prompt)
         for reader in stalled:
             reader.go_on.set()
-    shared = unpacking.BLOCKS_BYTES_MAX + 2 * MIB
+    shared = large_events.BLOCKS_BYTES_MAX + 2 * MIB
     # A reader of the archive shares no batches, and the last one here has a MiB.
     assert held < shared + READERS * (2 * MIB if is_archived else MIB * 3 // 4)
     are_equal = [list(each.events()) == expected for each in (prompt, late)]
@@ -190,7 +190,7 @@ async def test_readers_with_different_filters_unpack_a_transaction_once(monkeypa
     stored, _ = SHAPES["compressed"]()[0]
     node, started = node_with([stored]), []
 
-    class Counted(unpacking.PayloadUnpacker):
+    class Counted(large_events.PayloadUnpacker):
         def __init__(self, header):
             super().__init__(header)
             started.append(self)
@@ -199,7 +199,7 @@ async def test_readers_with_different_filters_unpack_a_transaction_once(monkeypa
         request = by_gtid(tables=TablePatterns.parse(tables))
         await run_binlog_dump(node.relay, request, sink=ForgetfulReader(), identity=node, progress=DumpProgress())
 
-    monkeypatch.setattr(unpacking, "PayloadUnpacker", Counted)
+    monkeypatch.setattr(large_events, "PayloadUnpacker", Counted)
     async with trio.open_nursery() as nursery:
         for tables in ("shop.*", "else.*", "none.*") * 2:
             nursery.start_soon(dump, tables)
@@ -212,7 +212,7 @@ async def test_readers_at_more_places_than_unpackers_do_not_start_anew_for_each_
     stored, _ = SHAPES["compressed"]()[0]
     node, unpacked = node_with([stored] * 3), []
 
-    class Counted(unpacking.PayloadUnpacker):
+    class Counted(large_events.PayloadUnpacker):
         def unpack(self, size):
             unpacked.append(size)
             return super().unpack(size)
@@ -222,7 +222,7 @@ async def test_readers_at_more_places_than_unpackers_do_not_start_anew_for_each_
         await run_binlog_dump(node.relay, request, sink=ForgetfulReader(), identity=node, progress=DumpProgress())
 
     mock_clock.autojump_threshold = 1
-    monkeypatch.setattr(unpacking, "PayloadUnpacker", Counted)
+    monkeypatch.setattr(large_events, "PayloadUnpacker", Counted)
     async with trio.open_nursery() as nursery:
         for executed in ("a:1-2", "a:1:3", "a:2-3"):
             nursery.start_soon(dump, executed)

@@ -8,7 +8,7 @@ import trio.testing
 
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.protocol.errors import MySQLError
-from kingbus.relay.replicas.proxy.pending_commits import wait_for_commits
+from kingbus.relay.replicas.proxy.log_view import wait_for_commits
 
 UUID = "11111111-2222-3333-4444-555555555555"
 

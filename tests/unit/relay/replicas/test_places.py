@@ -12,7 +12,7 @@ from kingbus.mysql.binlog.errors import exception_for_err_packet
 from kingbus.mysql.binlog.event_types import EventType
 from kingbus.mysql.binlog.ingest import BinlogStreamParser
 from kingbus.relay.replicas.dump.shared_sender import CaughtUpReplicaSender
-from kingbus.relay.replicas.proxy.position_checks import find_file_that_source_lacks, has_verified_process
+from kingbus.relay.replicas.proxy.source_access import find_file_that_source_lacks, has_verified_process
 from kingbus.relay.replicas.server.served_properties import derive_server_uuid
 from tests.support.relay_logs import UUID_B, BinlogFile, batch_command, gtids, packets_of
 from tests.support.relay_node import RelayNode, Replica, by_position

@@ -14,7 +14,7 @@ from kingbus.mysql.binlog.checksum import has_valid_crc
 from kingbus.mysql.binlog.event_types import EventType
 from kingbus.mysql.binlog.events import table_id
 from kingbus.mysql.protocol.programs import ClientProgram, classify_program
-from kingbus.relay.replicas.dump.conversion import table_number_mask
+from kingbus.relay.replicas.dump.reader_memory import table_number_mask
 from kingbus.relay.replicas.dump.shared_sender import CaughtUpReplicaSender
 from tests.support.relay_logs import PACKET_MAX, ROTATE, ROWS, UUID_A, XID, BinlogFile, gtids, packets_of
 from tests.support.relay_node import RelayNode, Replica, by_gtid, by_position

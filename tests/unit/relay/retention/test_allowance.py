@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.relay.retention.allowance import ReplicaAllowance
+from kingbus.relay.retention.backpressure import ReplicaAllowance
 from kingbus.relay.retention.readers import SourcePace
 
 

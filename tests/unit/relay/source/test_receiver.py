@@ -29,8 +29,8 @@ from kingbus.relay.source.choice import candidates
 from kingbus.relay.source.choice.candidates import SourceCheckError
 from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.host import ReceiverTimings
-from kingbus.relay.sql.status_values import compute_status_variables
 from kingbus.relay.sql.system_variables import SYSTEM_VARIABLE_DEFINITIONS
+from kingbus.relay.sql.tables import compute_status_variables
 from kingbus.relay.state.command import encode_command
 from tests.support.events import MODERN, OLD, BinlogFile, query
 from tests.support.mariadb_events import MariaDBFile, some_of_everything
