@@ -14,7 +14,8 @@ from kingbus.admin.keys import cluster_key
 from kingbus.admin.members import join_tokens, listed_nodes, stopping
 from kingbus.admin.service import forwarding
 from kingbus.admin.status import backlogs, cluster_status, history
-from kingbus.archive.node import reads, refetch, sharing
+from kingbus.archive.node import cleanup as reads
+from kingbus.archive.node import refetch, sharing
 from kingbus.base.membership.cluster import Cluster
 from kingbus.base.security.authority import (
     MEMBER_ORGANIZATIONAL_UNIT,
@@ -23,8 +24,7 @@ from kingbus.base.security.authority import (
 )
 from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.cluster.node.discovery import CLUSTER_INFO_RPC_METHOD, HEALTH_RPC_METHOD, fetch_cluster_info
-from kingbus.daemon import authentication, duties
-from kingbus.daemon import log_repairer
+from kingbus.daemon import authentication, duties, log_repairer
 from kingbus.daemon.comparison import comparer
 from kingbus.daemon.configured import file_offers
 from kingbus.daemon.copy import calls

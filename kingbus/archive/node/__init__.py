@@ -9,8 +9,8 @@
 | `memory`, `owed` | what a node remembers of its archive, such as the files that were purged too early |
 | `refetch` | fetching those files from the source again |
 | `extended_log` | archived files as batches, before those of the node's own log |
-| `dumper`, `reads` | dumps from both, and the files that are being read |
-| `cleanup`, `keep_policy` | deleting old files, and why some stay beyond the limit |
+| `dumper` | dumps from both |
+| `cleanup`, `keep_policy` | deleting old files that nobody reads, and why some stay beyond the limit |
 | `backup_mirror` | copying the lists of backups and filtered replicas to the archive |
 | `checks` | checks of the archive, and of its keys |
 | `sharing` | whether all members see one archive |

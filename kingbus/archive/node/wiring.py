@@ -15,7 +15,12 @@ from kingbus.archive.files.catalogue import ArchivedFileCatalogue
 from kingbus.archive.node.archiver import Archiver
 from kingbus.archive.node.backup_mirror import BackupListArchiver
 from kingbus.archive.node.checks import ArchiveKeyFileWatcher, ArchiveVerifier
-from kingbus.archive.node.cleanup import ArchiveCleaner
+from kingbus.archive.node.cleanup import (
+    ARCHIVE_READS_RPC_METHOD,
+    ArchiveCleaner,
+    ArchiveReaderTracker,
+    ReadTrackingStore,
+)
 from kingbus.archive.node.dumper import ArchiveAwareBinlogDumper
 from kingbus.archive.node.keep_policy import RetentionLimits
 from kingbus.archive.node.loss_watch import BUCKET_SURVEY_SECONDS, QUICK_SURVEY_SECONDS, LossWatch
@@ -27,7 +32,6 @@ from kingbus.archive.node.problems import (
     build_over_limit_problem,
     build_unreadable_problem,
 )
-from kingbus.archive.node.reads import ARCHIVE_READS_RPC_METHOD, ArchiveReaderTracker, ReadTrackingStore
 from kingbus.archive.node.refetch import OWED_FILES_RPC_METHOD, Refetcher
 from kingbus.archive.node.sharing import HOLDINGS_RPC_METHOD, SharingCheck
 from kingbus.archive.problems import ArchiveProblem

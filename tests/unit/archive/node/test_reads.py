@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import trio
 
-from kingbus.archive.node.reads import (
+from kingbus.archive.node.cleanup import (
     READ_FILE_PROTECTION_SECONDS,
     SILENT_MEMBER_TIMEOUT_SECONDS,
     ArchiveReaderTracker,
