@@ -61,7 +61,7 @@ def sql(
     A replica with MySQL 8.0.23 or later then switches between the nodes by itself when nodes fail or change. The
     statements contain the password in KINGBUS_SERVER_PASSWORD, or else a placeholder.
     """
-    from kingbus.admin.api.listener_tls import is_tls_offered
+    from kingbus.admin.api.client import is_tls_offered
     from kingbus.mysql.binlog.mariadb_gtid import MYSQL
     from kingbus.mysql.servers.attachment import rank_nodes_as_replica_source
     from kingbus.mysql.servers.dialect import ReplicationSqlDialect

@@ -22,10 +22,10 @@ from kingbus.admin.api.client import (
     raise_if_waiting,
 )
 from kingbus.admin.health import first_screen
-from kingbus.admin.health.brief import summarize_relay
 from kingbus.admin.health.checks.examination import find_problems
 from kingbus.admin.health.checks.failed_requests import build_unreachable_node_finding, build_waiting_node_finding
 from kingbus.admin.health.checks.finding import Finding
+from kingbus.admin.health.first_screen import summarize_relay
 from kingbus.admin.health.next_step import NO_ANSWER_TEXT, Plan, choose_next_step
 from kingbus.admin.health.report import (
     ClusterHealthReport,

@@ -17,10 +17,11 @@ from kingbus.admin.api.codes import CATCHING_UP, NODE_WAITING
 from kingbus.admin.api.errors import body_of, no_leader
 from kingbus.admin.api.schema import member_id_text
 from kingbus.admin.channels.models import ServerStatusData
+from kingbus.admin.common.operation import READ_ONLY_HTTP_METHODS
 from kingbus.admin.common.views import describe_problems
 from kingbus.admin.http.access import HEALTH_PATHS, AccessMiddleware, AccessSettings, AsgiReceive, AsgiScope, AsgiSend
 from kingbus.admin.http.answers import build_success_response
-from kingbus.admin.http.rules import READ_ONLY_HTTP_METHODS, route_template_for_path
+from kingbus.admin.http.rules import route_template_for_path
 from kingbus.admin.keys.models import AuthorityData
 from kingbus.admin.members.models import ClusterMemberData, MemberData
 from kingbus.admin.status.models import HealthData, NodeStatusData

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 import kingbus
-from kingbus.admin.files import member_storage
+from kingbus.admin.files import storage
 from kingbus.admin.journal import repairs
 from kingbus.admin.keys import cluster_key
-from kingbus.admin.members import join_tokens, listed_nodes, stopping
+from kingbus.admin.members import join_tokens, stopping
 from kingbus.admin.service import forwarding
 from kingbus.admin.status import backlogs, cluster_status, history
 from kingbus.archive.node import cleanup as reads
@@ -43,7 +43,7 @@ from tests.support.processes import free_port
 from tests.support.waiting import wait_for
 
 KEY, OTHER_KEY = ClusterKeyring.generate_random_key(), ClusterKeyring.generate_random_key()
-FOR_STRANGERS = {CLUSTER_INFO_RPC_METHOD, join_tokens.JOIN_RPC_METHOD, listed_nodes.LISTED_JOIN_RPC_METHOD}
+FOR_STRANGERS = {CLUSTER_INFO_RPC_METHOD, join_tokens.JOIN_RPC_METHOD, join_tokens.LISTED_JOIN_RPC_METHOD}
 FOR_NEWCOMERS = {*FOR_STRANGERS, cluster_key.CLUSTER_KEY_RPC_METHOD, authentication.AUTH_CALL_METHOD}
 """A member that has never taken part may have no certificate yet."""
 FOR_MEMBERS = {
@@ -65,7 +65,7 @@ FOR_MEMBERS = {
     cluster_status.STARVATION_RPC_METHOD,
     history.HISTORY_RPC_METHOD,
     backlogs.BACKLOG_RPC_METHOD,
-    member_storage.STORAGE_RPC_METHOD,
+    storage.STORAGE_RPC_METHOD,
     reach.PROBE_RPC_METHOD,
     duties.LEADER_FITNESS_RPC_METHOD,
     log_repairer.FETCH_ENTRIES_RPC_METHOD,

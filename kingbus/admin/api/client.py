@@ -5,16 +5,15 @@ import json
 import re
 import sys
 from collections.abc import Callable, Generator, Iterator, Mapping
-from contextlib import contextmanager
-from typing import Any, Self
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Any, Final, Self
 
 import httpx
 
-from kingbus.admin.api.client_base import REPLY_SECONDS_MAX
+from kingbus.admin.api.client_base import REPLY_SECONDS_MAX, measure_clock_difference
 from kingbus.admin.api.client_routes import RouteMethods
 from kingbus.admin.api.client_tls import LOGIN_HINT, ClientTls, explained, is_about_certificate
 from kingbus.admin.api.codes import NO_SUCH_ROUTE, NODE_WAITING, UNKNOWN_FIELD, WRONG_LOGIN
-from kingbus.admin.api.reply_dates import measure_clock_difference
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import INVALID_HOST_MESSAGE
 from kingbus.base.inputs.reasons import describe_connection_failure
@@ -22,6 +21,9 @@ from kingbus.base.inputs.values import quote_unless_password
 from kingbus.base.net.resolver import describe_attempt
 from kingbus.base.security.login_files import CLUSTER
 from kingbus.base.security.secrets import Secret
+
+if TYPE_CHECKING:
+    from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 
 CONNECT_SECONDS_MAX = 5.0
 
@@ -39,6 +41,8 @@ _ERRORS_AFTER_CONNECTING = (
     httpx.WriteError,
     httpx.RemoteProtocolError,
 )
+
+_TLS_QUESTION_SECONDS_MAX: Final = 3.0
 
 
 def _import_httpcore_without_trio() -> None:
@@ -302,3 +306,14 @@ class AdminClient(RouteMethods):
                 hint = "if a member runs an older version of kingbus than this command, upgrade every member first"
             raise AdminApiError(content["message"], status=reply.status_code, hint=hint, code=code)
         return content.get("data")
+
+
+def is_tls_offered(api: AdminClient, dialect: ReplicationSqlDialect) -> bool:
+    """Tell whether a server with this dialect can replicate over TLS. Without an answer, it is taken to.
+
+    The admin API is asked, because a failed handshake does not prove that the listeners lack TLS.
+    """
+    with suppress(AdminApiError):
+        if (found := api.get_status(seconds=_TLS_QUESTION_SECONDS_MAX).get("certificates")) is not None:
+            return dialect.can_use_listener_tls([each.get("file") for each in found if each["use"] == "server"])
+    return True

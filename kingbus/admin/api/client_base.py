@@ -1,7 +1,11 @@
-"""The base class and helper functions for the generated methods in `client_routes`."""
+"""The base class and helper functions for the generated methods in `client_routes`, and the reading of a node's clock
+from the `Date` header of its replies, which needs neither credentials nor a leader.
+"""
 
+import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
+from email.utils import parsedate_to_datetime
 from typing import Any
 from urllib.parse import urlencode
 
@@ -50,3 +54,11 @@ def with_query(path: str, parameters: Mapping[str, object]) -> str:
         if value is not None and (name, value) != ("channel", "")
     }
     return f"{path}?{urlencode(query)}" if query else path
+
+
+def measure_clock_difference(date: str | None) -> float | None:
+    """Return the seconds by which the sender of a reply that has just come is ahead of this machine, or None."""
+    try:
+        return parsedate_to_datetime(date or "").timestamp() - time.time()
+    except ValueError, OverflowError:
+        return None

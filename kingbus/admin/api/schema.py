@@ -8,7 +8,7 @@ are null, lists are never null, GTID sets are on one line, and times are RFC 333
 
 from datetime import UTC, datetime
 from functools import partial
-from typing import Annotated, Literal, get_args, get_origin
+from typing import Annotated, Any, Literal, get_args, get_origin
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationInfo, field_validator
 
@@ -133,3 +133,10 @@ class Failure(BaseModel):
 
     message: str
     hint: str | None = None
+
+
+def dump_models(data: object) -> Any:
+    """Return a model, or a list of models, as the plain data of a reply. Other data stays as it is."""
+    if isinstance(data, list):
+        return [dump_models(each) for each in data]
+    return data.model_dump(by_alias=True) if isinstance(data, BaseModel) else data

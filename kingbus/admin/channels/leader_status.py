@@ -13,7 +13,7 @@ from kingbus.admin.channels.part import ChannelPart
 from kingbus.admin.channels.reader_watch import ReaderWatch
 from kingbus.admin.common.operation import ForwardedLeaderOperation
 from kingbus.admin.common.views import describe_problems
-from kingbus.admin.users.login_watch import SourceLoginWatch
+from kingbus.admin.users.source_logins import SourceLoginWatch
 from kingbus.base.membership.cluster import Cluster
 from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.base.problems import Problem, ProblemCode

@@ -17,7 +17,6 @@ from kingbus.admin.api.schema import PASSWORD_CHARACTERS_MAX, Data, ListenAddres
 from kingbus.admin.channels import models
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.models import ReplicaData, ServerStatusData, describe_replica
-from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import (
     WRITE_ROUTE_ERROR_STATUSES,
     ChannelName,
@@ -25,7 +24,7 @@ from kingbus.admin.common.operation import (
     HttpRequestContext,
     Route,
 )
-from kingbus.admin.common.proposals import propose
+from kingbus.admin.common.proposals import catch_up, propose
 from kingbus.admin.users.capture import reject_shadowing_restricted_user
 from kingbus.admin.users.changes import UserOperations
 from kingbus.base.errors import KingbusError

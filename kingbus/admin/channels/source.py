@@ -42,7 +42,7 @@ from kingbus.admin.health.member_warnings import warn_if_reserve_size_too_small
 from kingbus.admin.health.source_effects import semi_sync_off_command
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.users.capture import reject_relay_account_as_queries_as
-from kingbus.admin.users.login_watch import SourceLoginWatch
+from kingbus.admin.users.source_logins import SourceLoginWatch
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.logins import encode_login
 from kingbus.base.log import get_logger

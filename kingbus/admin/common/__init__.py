@@ -1,4 +1,3 @@
 """Helpers that all admin API operations share: the decorators that define routes (`operation`), writing to and waiting
-for the Raft log (`proposals`, `catch_up`), building replies from the replicated state (`views`), and the audit log
-(`audit`).
+for the Raft log (`proposals`), the form of a problem in replies (`views`), and the audit log (`audit`).
 """

@@ -25,7 +25,7 @@ import inspect
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import cache
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Literal
 
 from pydantic import BaseModel
 
@@ -36,6 +36,7 @@ from kingbus.relay.state.relay_state import RelayState
 
 WRITE_ROUTE_ERROR_STATUSES: Final = (400, 404, 409, 503)
 """The HTTP statuses with which a route that changes something may fail."""
+READ_ONLY_HTTP_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 _OPERATION_ATTRIBUTE_NAME: Final = "operation"
 
 type AuditWords = str | Callable[[Mapping[str, object]], str]
@@ -195,6 +196,28 @@ class Route(AdminOperation):
     """Whether the work is cancelled when the client disconnects."""
 
     @property
+    def changes(self) -> bool:
+        return not (self.method in READ_ONLY_HTTP_METHODS or self.is_read_only_post or self.role is AdminApiRole.NONE)
+
+    @property
+    def is_audited(self) -> bool:
+        """Whether requests to this route are written to the audit log, because they change something or make a node
+        connect to a server.
+        """
+        return self.changes or self.dials is not None
+
+    @property
+    def channel(self) -> Literal["query", "body", "none", "all"]:
+        """Where a request carries the replication channel's name: in the URL `query` or the JSON `body`. `none` means
+        that the route involves no channel, and `all` that it covers all channels.
+        """
+        if self.reveals_no_channel_data:
+            return "none"
+        if any(each.name == "channel" for each in self.query):
+            return "query"
+        return "body" if self.body is not None and "channel" in self.body.model_fields else "all"
+
+    @property
     def query(self) -> list[inspect.Parameter]:
         """The method's parameters that are read from the query string."""
         parameters = method_parameters(self.handler_method).values()
@@ -211,7 +234,7 @@ class Route(AdminOperation):
 @dataclass(frozen=True, kw_only=True)
 class ForwardedLeaderOperation(AdminOperation):
     """A decorator for a method that runs on the Raft leader when another node forwards a request to it. The method must
-    return plain JSON data.
+    return plain JSON data, a model or a list of models.
     """
 
     needs_peer_port: bool = False

@@ -4,7 +4,6 @@ from collections.abc import Iterable
 from typing import Literal
 
 from kingbus.admin.api.schema import Data
-from kingbus.admin.health.table import get_problem_severity
 from kingbus.base.problems import Problem, problem_kinds
 
 
@@ -44,7 +43,7 @@ def describe_problems(raised: Iterable[Problem], member: str = "") -> list[Probl
     return [
         ProblemData(
             code=each.code,
-            severity=get_problem_severity(each),
+            severity="warning" if each.is_only_warning else problem_kinds()[each.code].severity,
             subject=each.subject or member,
             text=each.text,
             action=each.advice or each.action,

@@ -117,14 +117,4 @@ class BinlogFileRoutes:
 
 def describe_binlog_events(found: Iterable[BinlogEventRow]) -> list[EventData]:
     """Convert binlog events to their reply models."""
-    return [
-        EventData(
-            file=event.file,
-            position=event.position,
-            event_type=event.event_type,
-            server_id=event.server_id,
-            end_position=event.end_position,
-            info=event.info,
-        )
-        for event in found
-    ]
+    return [EventData.model_validate(event, from_attributes=True) for event in found]

@@ -63,20 +63,3 @@ class ArchivedFileData(Data):
     object: str
     sha256: str
     compression: str
-
-
-class HashData(Data):
-    """A hash of a range of Raft log entries, for comparing the logs of the members. `next_index` is the index after the
-    last hashed entry.
-    """
-
-    from_index: int
-    next_index: int
-    bytes: int
-    sha256: str
-    problem: str | None
-
-
-class StateHashData(Data):
-    index: int
-    state_hash: str

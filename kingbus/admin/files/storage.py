@@ -2,28 +2,47 @@
 repaired.
 
 To limit the load, each request covers only a part of the log, and requests run one at a time in a thread.
+
+A client that cannot reach a member's admin API asks any other node, which passes the question on over the peer
+connection.
 """
 
 import base64
 import struct
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from hashlib import sha256
-from typing import Annotated, Final, Protocol
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal
 
 import trio
-from pydantic import Field
+from pydantic import BaseModel, Field
 
-from kingbus.admin.api.errors import ConflictError, GoneError, NotFoundError, UnavailableError
+from kingbus.admin.api.errors import (
+    ConflictError,
+    ForwardedError,
+    GoneError,
+    NotFoundError,
+    UnavailableError,
+    status_of,
+)
 from kingbus.admin.api.schema import Body, Data
 from kingbus.admin.common.operation import QueryParameter, Route
-from kingbus.admin.files import models
+from kingbus.admin.common.views import ProblemData
+from kingbus.admin.status.models import NodeStatusData
+from kingbus.base.errors import KingbusError
+from kingbus.base.problems import ProblemCode
 from kingbus.cluster.node.machine import ThreadRunner
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.cluster.storage.errors import StorageError
+from kingbus.cluster.storage.log import RaftLogStore
 from kingbus.raft.errors import CompactedError
 from kingbus.raft.errors import UnavailableError as NotThereError
-from kingbus.raft.types import Entry
 from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.transport.transport import Transport
+
+if TYPE_CHECKING:
+    pass
+
 
 HASHED_PER_REQUEST_BYTES_MAX = 32 << 20
 """The maximum number of Raft log bytes that one request hashes. Hashing this much takes a fraction of a second."""
@@ -37,6 +56,12 @@ STATE_HASH_WAIT_SECONDS_MAX = 5.0
 _ENTRY_HASH_HEADER_STRUCT = struct.Struct("<QQBQ")
 _HTTP_410_RESPONSE_DOC: Final = {410: {"description": "purged, or passed already"}}
 RaftIndexParameter = Annotated[int, QueryParameter(ge=0, description="of the log")]
+
+STORAGE_RPC_METHOD: Final = "storage"
+STORAGE_RPC_SECONDS_MAX: Final = 20.0
+
+_MemberName = Annotated[str, QueryParameter(max_length=255, description="of the member")]
+_ERROR_STATUSES: Final = (400, 404, 410, 503)
 
 
 class ReadEntries(Body):
@@ -53,13 +78,42 @@ class EntryData(Data):
     data: str
 
 
-class RaftEntryLog(Protocol):
-    """The methods of the Raft log that this module uses. `read` and `verify_segment_headers_and_footers` block."""
+class HashData(Data):
+    """A hash of a range of Raft log entries, for comparing the logs of the members. `next_index` is the index after the
+    last hashed entry.
+    """
 
-    def first_index(self) -> int: ...
-    def last_index(self) -> int: ...
-    def read(self, lo: int, hi: int, max_bytes: int) -> Sequence[Entry]: ...
-    def verify_segment_headers_and_footers(self, lo: int, hi: int) -> None: ...
+    from_index: int
+    next_index: int
+    bytes: int
+    sha256: str
+    problem: str | None
+
+
+class StateHashData(Data):
+    index: int
+    state_hash: str
+
+
+class LogExtentData(Data):
+    """The Raft log entries that a member has applied. `problems` says if its log differs from other members'."""
+
+    first_index: int
+    applied_index: int
+    version: str
+    problems: list[ProblemData]
+
+
+class _Question(BaseModel):
+    kind: Literal["extent", "hash", "state"]
+    first: int = 0
+    last: int = 0
+
+
+class _Answer(BaseModel):
+    status: int = 200
+    message: str = ""
+    data: dict[str, Any] = {}
 
 
 @dataclass(eq=False, kw_only=True)
@@ -72,7 +126,7 @@ class RaftLogInspectionOperations:
 
     TAG = "storage"
 
-    log: RaftEntryLog
+    log: RaftLogStore
     applied: Callable[[], int]
     digest_at: Callable[[int], Awaitable[str | None]]
     runner: ThreadRunner
@@ -87,7 +141,7 @@ class RaftLogInspectionOperations:
         error_statuses=(400, 404, 410),
         extra_openapi_responses=_HTTP_410_RESPONSE_DOC,
     )
-    async def hash(self, from_index: RaftIndexParameter, through_index: RaftIndexParameter) -> models.HashData:
+    async def hash(self, from_index: RaftIndexParameter, through_index: RaftIndexParameter) -> HashData:
         """Hash the applied Raft log entries from `from_index` on, for comparison with other nodes.
         The hashed range may end before `through_index`.
 
@@ -98,7 +152,7 @@ class RaftLogInspectionOperations:
         async with self._one:
             return await self.runner(self._hash_entries, from_index, through_index)
 
-    def _hash_entries(self, first: int, through: int) -> models.HashData:
+    def _hash_entries(self, first: int, through: int) -> HashData:
         total, index, whole, problem = 0, first, sha256(), None
         try:
             while index <= through and total < HASHED_PER_REQUEST_BYTES_MAX:
@@ -114,9 +168,7 @@ class RaftLogInspectionOperations:
         except CompactedError:
             raise GoneError(f"cannot compute the hash: Raft log entry {index} was purged meanwhile") from None
         self.log.verify_segment_headers_and_footers(first, index)
-        return models.HashData(
-            from_index=first, next_index=index, bytes=total, sha256=whole.hexdigest(), problem=problem
-        )
+        return HashData(from_index=first, next_index=index, bytes=total, sha256=whole.hexdigest(), problem=problem)
 
     @Route(
         "GET",
@@ -126,7 +178,7 @@ class RaftLogInspectionOperations:
         error_statuses=(400, 404, 410, 503),
         extra_openapi_responses=_HTTP_410_RESPONSE_DOC,
     )
-    async def state(self, index: RaftIndexParameter) -> models.StateHashData:
+    async def state(self, index: RaftIndexParameter) -> StateHashData:
         """Return a hash of this node's replicated state at exactly this Raft log index, for comparison with other
         nodes. Raises GoneError if the node has already applied later entries.
         """
@@ -139,7 +191,7 @@ class RaftLogInspectionOperations:
             raise GoneError(
                 f"cannot hash the state at Raft log index {index}, because this node has already applied later entries"
             )
-        return models.StateHashData(index=index, state_hash=digest)
+        return StateHashData(index=index, state_hash=digest)
 
     @Route(
         "POST",
@@ -185,3 +237,89 @@ class RaftLogInspectionOperations:
             raise NotFoundError(
                 f"this node does not have all Raft log entries from {first} to {last}; its last entry is {end}"
             )
+
+
+@dataclass(eq=False, kw_only=True)
+class MemberStorageOperations:
+    """The routes of `storage` for a member that is named. `status` and `storage` give this node's own answers."""
+
+    TAG = "storage"
+
+    node: RaftDriver
+    transport: Transport
+    status: Callable[[], Awaitable[NodeStatusData]]
+    storage: Callable[[], RaftLogInspectionOperations]
+
+    @Route(
+        "GET",
+        "/members/storage",
+        role=AdminApiRole.READ,
+        summary="Ask a member which Raft log entries it has applied",
+        error_statuses=(400, 404, 503),
+    )
+    async def member_extent(self, name: _MemberName) -> LogExtentData:
+        return LogExtentData.model_validate(await self._ask(name, _Question(kind="extent")))
+
+    @Route(
+        "GET",
+        "/members/storage/hash",
+        role=AdminApiRole.READ,
+        summary="Ask a member for a hash of a range of its Raft log entries",
+        error_statuses=_ERROR_STATUSES,
+        extra_openapi_responses=_HTTP_410_RESPONSE_DOC,
+    )
+    async def member_hash(
+        self, name: _MemberName, from_index: RaftIndexParameter, through_index: RaftIndexParameter
+    ) -> HashData:
+        question = _Question(kind="hash", first=from_index, last=through_index)
+        return HashData.model_validate(await self._ask(name, question))
+
+    @Route(
+        "GET",
+        "/members/storage/state",
+        role=AdminApiRole.READ,
+        summary="Ask a member for a hash of its replicated state at a Raft log index",
+        error_statuses=_ERROR_STATUSES,
+        extra_openapi_responses=_HTTP_410_RESPONSE_DOC,
+    )
+    async def member_state(self, name: _MemberName, index: RaftIndexParameter) -> StateHashData:
+        return StateHashData.model_validate(await self._ask(name, _Question(kind="state", last=index)))
+
+    async def _ask(self, name: str, question: _Question) -> dict[str, Any]:
+        member = self.node.cluster.named(name)
+        if member is None:
+            raise NotFoundError(f"the cluster has no member {name}")
+        if member.id == self.node.member_id:
+            return (await self._answer(question)).model_dump()
+        body = question.model_dump_json().encode()
+        try:
+            reply = await self.transport.call(member.id, STORAGE_RPC_METHOD, body, timeout=STORAGE_RPC_SECONDS_MAX)
+        except KingbusError as error:
+            raise UnavailableError(f"the member does not answer at its peer-url: {error}") from error
+        if reply.status != 200:
+            raise UnavailableError(f"the member refuses the question: {reply.message}")
+        answer = _Answer.model_validate_json(reply.body)
+        if answer.status != 200:
+            raise ForwardedError(answer.status, answer.message)
+        return answer.data
+
+    async def handle_storage_request(self, _caller: int, body: bytes) -> bytes:
+        """Answer the question of another member."""
+        try:
+            answer = _Answer(data=(await self._answer(_Question.model_validate_json(body))).model_dump())
+        except KingbusError as error:
+            answer = _Answer(status=status_of(error), message=str(error))
+        return answer.model_dump_json().encode()
+
+    async def _answer(self, question: _Question) -> BaseModel:
+        if question.kind == "hash":
+            return await self.storage().hash(question.first, question.last)
+        if question.kind == "state":
+            return await self.storage().state(question.last)
+        status = await self.status()
+        return LogExtentData(
+            first_index=status.first_index,
+            applied_index=status.applied_index,
+            version=status.version,
+            problems=[each for each in status.problems if each.code == ProblemCode.LOGS_DIFFER],
+        )

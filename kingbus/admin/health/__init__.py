@@ -2,7 +2,7 @@
 
 | module | contains |
 |---|---|
-| `table` | the row of a problem's code, and the remedy that a site can follow |
+| `table` | the remedy of a problem's row that a site can follow |
 | `report` | the replies that are judged |
 | `subjects` | what a finding is about |
 | `checks` | the list of problems, from a report |
@@ -13,8 +13,7 @@
 | `source_effects` | what it means for the source if the receiver stops or connects again |
 | `replica_states` | the one word for the state of a replica |
 | `site` | the primary, its commits, its successor, the guards and the instances of a channel |
-| `next_step`, `channel_steps` | the step that comes first, and the advice that is held back |
-| `first_screen` | the verdict, the problems and the sites as `kingbus status` prints them |
-| `brief` | the few lines that replace the tables of a healthy relay on a terminal |
+| `next_step` | the step that comes first, and the advice that is held back |
+| `first_screen` | the verdict, the problems and the sites as `kingbus status` prints them; a healthy relay in brief |
 | `summary`, `status_rows` | names, durations and the tables of `kingbus status` |
 """

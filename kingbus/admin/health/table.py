@@ -1,9 +1,9 @@
-"""Looks up the rows of `problems.ProblemCode`, and picks the remedy that a site can follow."""
+"""Picks the remedy of a problem's row that a site can follow."""
 
 from collections.abc import Sequence
 
 from kingbus.base.api_types import SyncerStatusData
-from kingbus.base.problems import Need, Problem, Remedy, Severity, problem_kinds
+from kingbus.base.problems import Need, Remedy
 from kingbus.mysql.protocol.providers import Hosting, Provider, identify_provider
 
 
@@ -28,10 +28,3 @@ def pick_remedy(remedies: Sequence[Remedy], source: SyncerStatusData, assumed: N
         Need.OWN_SERVER: not is_managed(source),
     }
     return next((each for each in remedies if all(is_met[need] for need in each.needs & ~assumed)), None)
-
-
-def get_problem_severity(problem: Problem) -> Severity:
-    """Return the severity of a problem: "warning" if it is marked as only a warning, and otherwise the default for its
-    code. The code must be in `problem_kinds`.
-    """
-    return "warning" if problem.is_only_warning else problem_kinds()[problem.code].severity

@@ -23,15 +23,10 @@ import trio
 
 from kingbus.admin.api.errors import AdminError, BadRequestError, ForbiddenError, TooLargeError, body_of
 from kingbus.admin.common.audit import REQUEST_STARTED_AUDIT_TEXT, AuditLogWriter
+from kingbus.admin.common.operation import READ_ONLY_HTTP_METHODS, Route
 from kingbus.admin.http.audit_details import format_audit_details, user_name_fields_for_path, user_names_in_body
 from kingbus.admin.http.callers import CallerAuthenticator, Logins
-from kingbus.admin.http.rules import (
-    PRIMARY_CHECK_PATH_TEMPLATE,
-    READ_ONLY_HTTP_METHODS,
-    AccessRule,
-    AccessRuleTable,
-    route_template_for_path,
-)
+from kingbus.admin.http.rules import PRIMARY_CHECK_PATH_TEMPLATE, AccessRuleTable, route_template_for_path
 from kingbus.admin.service.anonymity import mark_request_anonymous
 from kingbus.base import metrics
 from kingbus.base.inputs.logins import mask_passwords_in_text
@@ -169,7 +164,7 @@ def _may_come_from_external_link(headers: dict[bytes, bytes]) -> bool:
     return agent.startswith(b"Mozilla/") and b"PowerShell/" not in agent
 
 
-def _reject_browser_connect_request(rule: AccessRule | None, query: bytes, headers: dict[bytes, bytes]) -> None:
+def _reject_browser_connect_request(rule: Route | None, query: bytes, headers: dict[bytes, bytes]) -> None:
     """Raise ForbiddenError for a browser's GET request that would make this node connect to a database server named in
     the URL, because an attacker could craft such a link.
     """
@@ -319,7 +314,7 @@ class AccessMiddleware:
             await send(message)
 
     async def _recheck_credentials(
-        self, scope: AsgiScope, headers: dict[bytes, bytes], rule: AccessRule | None, body: bytes
+        self, scope: AsgiScope, headers: dict[bytes, bytes], rule: Route | None, body: bytes
     ) -> None:
         """Check a request's credentials again during a long reply, against this node's current accounts."""
         if fault := scope.get(CERTIFICATE_FAULT_SCOPE_KEY, str)():
@@ -353,7 +348,7 @@ class AccessMiddleware:
 
 
 async def _perform_with_audit(
-    rule: AccessRule, perform: Callable[[AsgiSend], Awaitable[None]], note: Callable[..., Awaitable[None]]
+    rule: Route, perform: Callable[[AsgiSend], Awaitable[None]], note: Callable[..., Awaitable[None]]
 ) -> list[AsgiMessage]:
     """Run an admin request and write its outcome to the audit log. Return the buffered ASGI reply messages, so that the
     client gets the reply only after the audit line is written.
@@ -394,7 +389,7 @@ def _error_message_in_reply(reply: Iterable[AsgiMessage]) -> str:
         return f"status {start['status']}"
 
 
-def _require_caller_rights(caller: AdminApiCaller, scope: AsgiScope, rule: AccessRule | None, body: bytes) -> None:
+def _require_caller_rights(caller: AdminApiCaller, scope: AsgiScope, rule: Route | None, body: bytes) -> None:
     _require_caller_role(caller, scope["method"], rule)
     if caller.has_table_filter and not (rule is not None and rule.reveals_no_table_data):
         raise ForbiddenError(
@@ -410,7 +405,7 @@ def _check_body_is_portable_json(body: bytes) -> None:
         raise BadRequestError(fault)
 
 
-def _require_caller_role(caller: AdminApiCaller, method: str, rule: AccessRule | None) -> None:
+def _require_caller_role(caller: AdminApiCaller, method: str, rule: Route | None) -> None:
     if caller is READ_TOKEN_CALLER and method not in READ_ONLY_HTTP_METHODS:
         raise ForbiddenError(
             "this token may only read, so changes need the admin token or an account with a higher role"
@@ -420,7 +415,7 @@ def _require_caller_role(caller: AdminApiCaller, method: str, rule: AccessRule |
         raise ForbiddenError(f"{caller.name} has the role {caller.role}, but this needs {needed}")
 
 
-def _require_channel_access(caller: AdminApiCaller, rule: AccessRule, query: bytes, body: bytes) -> None:
+def _require_channel_access(caller: AdminApiCaller, rule: Route, query: bytes, body: bytes) -> None:
     """Raise ForbiddenError if an account that is restricted to one replication channel sends a request for another
     channel, or for all channels.
     """

@@ -11,7 +11,7 @@ from urllib.parse import parse_qs
 
 from kingbus.admin.api.schema import ADDRESSES_MAX
 from kingbus.admin.common.audit import mask_url_passwords, redact_request_body
-from kingbus.admin.http.rules import READ_ONLY_HTTP_METHODS, AccessRule
+from kingbus.admin.common.operation import READ_ONLY_HTTP_METHODS, Route
 from kingbus.base.texts import escape_and_truncate
 
 _ADDRESS_CHARACTERS_MAX: Final = 300
@@ -33,7 +33,7 @@ def user_names_in_body(body: bytes, fields: Sequence[str]) -> list[str]:
     return [value for name, value in _parse_json_fields(body).items() if name in fields and isinstance(value, str)]
 
 
-def format_audit_details(rule: AccessRule, query: bytes, body: bytes, users: Sequence[str]) -> str:
+def format_audit_details(rule: Route, query: bytes, body: bytes, users: Sequence[str]) -> str:
     """Format a request's fields as JSON without secrets, for the audit log.
 
     If shortening would cut off the address of a server that the request connects to, only the addresses are returned.

@@ -15,8 +15,8 @@ import trio
 
 from kingbus.admin.api.codes import WRONG_LOGIN
 from kingbus.admin.api.errors import UnauthorizedError
-from kingbus.admin.common.catch_up import NodeLaggingError
-from kingbus.admin.http.rules import AccessRule
+from kingbus.admin.common.operation import Route
+from kingbus.admin.common.proposals import NodeLaggingError
 from kingbus.admin.service.anonymity import CLUSTER_NEEDS_AUTH_HINT
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
@@ -86,7 +86,7 @@ class CallerAuthenticator:
         *,
         host: str,
         client: ConnectionTlsProperties,
-        rule: AccessRule | None,
+        rule: Route | None,
         is_stranger: bool,
     ) -> AdminApiCaller:
         """Authenticate the sender of an admin API request. For changes and for access to binlog data, first catch up

@@ -1,7 +1,9 @@
 """Pure functions that describe the current state of nodes, sources, binlog files and replicas, so that changes can be
-recorded in the event journal (`kingbus events`).
+recorded in the event journal (`kingbus events`). `CommitObserver` tells when a source's commits hung, and when
+semi-sync went off or on.
 """
 
+import math
 from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
@@ -19,9 +21,11 @@ from kingbus.admin.journal.change_detector import (
     JOURNAL_KIND_WARNING,
     JournalObservation,
     JournalSubjectKey,
+    make_source_event,
 )
 from kingbus.base.api_types import ArchiveData, ClusterStatusData
 from kingbus.base.membership.cluster import Cluster
+from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.base.problems import ProblemCode
 from kingbus.base.texts import escape_and_truncate
 from kingbus.cluster.node.status import NodeStatus
@@ -31,6 +35,7 @@ from kingbus.relay.state.relay_state import RelayState
 if TYPE_CHECKING:
     from kingbus.relay.retention.purger import ReplicaPurgeForecast
     from kingbus.relay.source.status import ReceiverStatus
+
 
 REPLICA_DISCONNECTED_AFTER_SECONDS: Final = 15.0
 """A replica counts as disconnected once no node has reported it for this long. This must be longer than the 5 s between
@@ -222,3 +227,58 @@ def _problem_to_observation(found: Finding) -> JournalObservation:
         is_normal_state=False,
         code=found.code,
     )
+
+
+class CommitObserver:
+    """Follows the source of one channel for one term.
+
+    The first call of `observe` sees what the last leader has stored. So a change that was made while the relay was down
+    is noticed as soon as the new leader has polled the source.
+    """
+
+    def __init__(self, channel: str) -> None:
+        self._channel = channel
+        self._address = self._enabled = self._unsafe = ""
+        self._was_awaited = False
+        self._hang: object = None
+        self._events: dict[str, JournalObservation] = {}
+        self.pulls_since = math.inf
+
+    def observe(self, choice: SourceChoice, receiver: ReceiverStatus, now: float) -> list[JournalObservation]:
+        """Return the latest event of each subject."""
+        is_running, address = receiver.status == "running", choice.address
+        enabled = choice.semi_sync.get("enabled", "")
+        if (hang := receiver.hung_commits) and hang is not self._hang:
+            self._hang = hang
+            # A hang that is known at the first call was told in an earlier term.
+            if self._address:
+                self._note("commits", "hung", str(hang), now)
+        if address != self._address:
+            self.pulls_since = math.inf
+        elif (self._enabled, enabled) == ("ON", "OFF"):
+            self._note("protection", "unprotected", self._describe_switch_off(), now)
+        elif (self._enabled, enabled) == ("OFF", "ON"):
+            self._note("protection", "enabled", f"semi-sync was switched on at {address}", now)
+        elif enabled == "ON" and choice.unsafe and not self._unsafe and receiver.error:
+            text = f"{address} may have confirmed commits that the relay lacks: {choice.unsafe}"
+            self._note("protection", "doubted", text, now)
+        self._address, self._enabled = address, enabled
+        # A guard may report its doubt before the receiver has found that the source is gone.
+        if is_running or receiver.error or not choice.unsafe:
+            self._unsafe = choice.unsafe
+        self._was_awaited = is_running and (self._was_awaited or receiver.semi_sync_active)
+        self.pulls_since = min(self.pulls_since, now) if is_running else math.inf
+        return list(self._events.values())
+
+    def _describe_switch_off(self) -> str:
+        effect = "commits no longer wait for an acknowledgement, and a failover may lose them"
+        if self._was_awaited:
+            return f"semi-sync is off at {self._address}: {effect}"
+        return (
+            f"semi-sync was switched off at {self._address} while the relay was not "
+            f"acknowledging, by the emergency exit, by hand or by a restart: {effect}. "
+            "Until then it was set to wait, so commits may have hung while the relay was away"
+        )
+
+    def _note(self, subject: str, state: str, text: str, now: float) -> None:
+        self._events[subject] = make_source_event(self._channel, subject, state, text, now)

@@ -23,8 +23,8 @@ from kingbus.admin.journal.change_detector import (
     build_journal_lines,
     make_source_event,
 )
-from kingbus.admin.journal.commits import CommitObserver
 from kingbus.admin.journal.endings import SETTLE_SECONDS, Evidence
+from kingbus.admin.journal.observations import CommitObserver
 from kingbus.admin.status.examiner import ClusterHealthChecker
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger

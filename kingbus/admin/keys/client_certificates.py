@@ -6,7 +6,7 @@ names are recorded in the Raft log (`ClusterKey`), which is needed for revoking 
 
 import time
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final
+from typing import Final
 
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
@@ -41,7 +41,7 @@ async def wait_for_current_and_former_cas(keys: ClusterKeyDistributor) -> Author
 
 def issue_client_certificate(
     authority: ClusterCertificateAuthority, revoked: RevokedClientCertificates, request: models.IssueCertificate
-) -> dict[str, Any]:
+) -> models.IssuedCertificateData:
     """Sign a TLS client certificate for the public key in the request. Earlier revocations of the same name do not
     affect the new certificate. Raises BadRequestError for an unusable public key.
     """
@@ -53,7 +53,7 @@ def issue_client_certificate(
     certificate = authority.issue_client_certificate(request.name, key, now=issued, until=until, serial_prefix=prefix)
     return models.IssuedCertificateData(
         name=request.name, certificate=certificate, expires=schema.time_text(until.timestamp()) or ""
-    ).model_dump()
+    )
 
 
 def _parse_client_public_key(pem: str) -> ClientPublicKey:

@@ -9,6 +9,7 @@ A node that replays the Raft log from the start sees announcements of keys that 
 until it reaches a recent announcement.
 """
 
+import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -16,15 +17,17 @@ from pathlib import Path
 import trio
 
 from kingbus.admin.api.errors import UnavailableError
+from kingbus.admin.common.proposals import propose
 from kingbus.base.errors import KingbusError
 from kingbus.base.files import path_exists
 from kingbus.base.log import get_logger
-from kingbus.base.pb.command_pb2 import ClusterKey
+from kingbus.base.pb.command_pb2 import ClusterKey, Command, PeerTls, ServerCertificate
 from kingbus.base.security.authority import AuthorityLineage, ReplacedCaCertificates, TrustedAuthorities
 from kingbus.base.security.secrets import ClusterKeyring, ClusterKeyWriteError, SecretError, WrongKeyError
 from kingbus.base.tasks import BroadcastNotification
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.cluster.node.raft_driver import RaftDriver
+from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.state.contents import copy_protobuf_message
 from kingbus.relay.state.relay_state import RelayState
 from kingbus.transport.errors import CallRefusedError
@@ -65,9 +68,7 @@ class ClusterKeyDistributor:
         """The cluster's encryption key, or None until this node has verified that its key is the one whose id the Raft
         log records.
         """
-        if self._secret is None or self._verified is None:
-            return None
-        return self._secret
+        return None if self._verified is None else self._secret
 
     @property
     def expected_cluster_key(self) -> ClusterKeyring | None:
@@ -310,3 +311,34 @@ class ClusterKeyDistributor:
         if self.secret is None:
             raise CallRefusedError(404, "this member does not have the cluster key yet")
         return await self.export_keys_for_peer()
+
+
+@dataclass(eq=False, kw_only=True)
+class KeyAndCertificateAnnouncer:
+    """Writes the id of the cluster's encryption key and the cluster's TLS settings to the Raft log, as the leader
+    does on its own initiative. Each method returns once this node has applied the entry.
+    """
+
+    node: RaftDriver
+    relays: RelayStateMachine
+
+    async def announce_key(self, secret: ClusterKeyring) -> None:
+        """Write the id of the cluster's encryption key, and a value for verifying that key, to the Raft log. If several
+        nodes propose a key, the first entry wins.
+        """
+        key, source = secret.announce(), self.relays.state.source
+        if source is not None and not source.member_id:
+            # The log was restored from an archive. The lost cluster may have had the same key, and so the same
+            # authority, but nobody knows what it had revoked. So none of its client certificates holds.
+            key.serial_prefix = secrets.randbits(63) + 1
+        await propose(self.node, self.relays.state, Command(cluster_key=key))
+
+    async def announce_certificate(self, made: ServerCertificate) -> None:
+        """Write to the Raft log the TLS certificate that all nodes present to replicas. If several nodes propose a
+        certificate with the same sequence number, the first entry in the log is used.
+        """
+        await propose(self.node, self.relays.state, Command(server_certificate=made))
+
+    async def require_peer_tls(self) -> None:
+        """Record in the Raft log that, from now on, nodes must authenticate each other with TLS certificates."""
+        await propose(self.node, self.relays.state, Command(peer_tls=PeerTls(required=True)))

@@ -13,14 +13,13 @@ import secrets
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
-from typing import Any, Final
+from typing import Final
 
 import trio
 
 from kingbus.admin.api.errors import ConflictError, NotFoundError, UnavailableError
-from kingbus.admin.common.catch_up import NodeLaggingError, catch_up
 from kingbus.admin.common.operation import LeaderRoute, Route
-from kingbus.admin.common.proposals import propose
+from kingbus.admin.common.proposals import NodeLaggingError, catch_up, propose
 from kingbus.admin.keys import models
 from kingbus.admin.keys.client_certificates import (
     CA_ROTATIONS_UNTIL_CERT_INVALID,
@@ -178,11 +177,10 @@ class KeyRotationOperations:
         description="The secrets in the Raft log are re-encrypted with the new key. Nodes "
         "that are down receive the key when they return.",
         body_is_optional=True,
-        reply_data_type=models.RotatedKeyData,
         error_statuses=(409, 503),
         prepare_request_method=_add_current_key_id,
     )
-    async def rotate_key(self, request: models.RotateKey) -> dict[str, Any]:
+    async def rotate_key(self, request: models.RotateKey) -> models.RotatedKeyData:
         """Start rotating the cluster's encryption key, to the first key in `cluster-key-file` or else to a newly
         generated key.
 
@@ -219,12 +217,12 @@ class KeyRotationOperations:
             _log.info("changing the cluster key", key_id=key.key_id, former=former.key_id)
             return self._rotated_key_reply(change)
 
-    def _rotated_key_reply(self, announced: ClusterKey) -> dict[str, Any]:
+    def _rotated_key_reply(self, announced: ClusterKey) -> models.RotatedKeyData:
         return models.RotatedKeyData(
             key_id=announced.key_id,
             waits_for=self._members_not_using_key(announced.key_id),
             clients=clients_expiring_at_next_rotation(announced),
-        ).model_dump()
+        )
 
     async def _add_current_ca_generation(self, request: models.RotateAuthority) -> models.RotateAuthority:
         """Add the certificate authority's current generation number to a request to rotate it. If the request is then
@@ -244,21 +242,18 @@ class KeyRotationOperations:
         description="Rotates the cluster's certificate authority. Afterwards, nodes refuse "
         "each other's earlier certificates.",
         body_is_optional=True,
-        reply_data_type=models.RotatedAuthorityData,
         error_statuses=(409, 503),
         prepare_request_method=_add_current_ca_generation,
     )
-    async def rotate_authority(self, request: models.RotateAuthority) -> dict[str, Any]:
+    async def rotate_authority(self, request: models.RotateAuthority) -> models.RotatedAuthorityData:
         """Replace the certificate authority that signs the nodes' TLS certificates with its next generation.
 
         Does nothing if the generation that the request names has already been replaced, so the request can safely be
         repeated.
         """
         async with self._lock:
-            secret, announced = (
-                await self.keys.wait_for_cluster_key(),
-                copy_protobuf_message(self._require_no_rotation_running()),
-            )
+            secret = await self.keys.wait_for_cluster_key()
+            announced = copy_protobuf_message(self._require_no_rotation_running())
             present = max(announced.generation, 1)
             if request.generation and present != request.generation:
                 return _rotated_authority_reply(announced)
@@ -287,23 +282,20 @@ class KeyRotationOperations:
         description="The client keeps its private key and sends only the public key. The certificate satisfies an "
         "account's REQUIRE X509. At the admin API, it also replaces the password of the account with the same name, "
         "unless that account has such a requirement.",
-        reply_data_type=models.IssuedCertificateData,
     )
-    async def issue(self, request: models.IssueCertificate) -> dict[str, Any]:
+    async def issue(self, request: models.IssueCertificate) -> models.IssuedCertificateData:
         """Sign a TLS client certificate with the cluster's CA, and record the client's name. Raises BadRequestError for
         an unusable public key, and ConflictError if too many names have certificates.
         """
         async with self._lock:
-            secret, announced = (
-                await self.keys.wait_for_cluster_key(),
-                copy_protobuf_message(self._require_key_record()),
-            )
+            secret = await self.keys.wait_for_cluster_key()
+            announced = copy_protobuf_message(self._require_key_record())
             issued = issue_client_certificate(
                 TrustedAuthorities.from_key_announcement(secret, announced).authority, self.revoked, request
             )
             record_issued_certificate(announced, request.name, ttl=request.ttl)
             await self._propose_key_record(announced)
-            _log.info("a client certificate was issued", name=request.name, until=issued["expires"])
+            _log.info("a client certificate was issued", name=request.name, until=issued.expires)
             return issued
 
     @LeaderRoute(
@@ -315,9 +307,8 @@ class KeyRotationOperations:
         audit_words="revoke/revoked the certificates of a client",
         description="Revokes all certificates that the cluster has issued to this client "
         "name so far, and closes the connections that use them.",
-        reply_data_type=list[models.ClientCertificateData],
     )
-    async def revoke(self, request: models.RevokeCertificate) -> list[dict[str, Any]]:
+    async def revoke(self, request: models.RevokeCertificate) -> list[models.ClientCertificateData]:
         """Revoke all TLS client certificates that were issued to `request.name` so far.
 
         Raises NotFoundError if no certificate is known for that name, unless `force` is set. That option exists because
@@ -327,8 +318,7 @@ class KeyRotationOperations:
             # Wait for the cluster key, because a new cluster has none until after its first election.
             await self.keys.wait_for_cluster_key()
             announced = copy_protobuf_message(self._require_key_record())
-            known = {each.name for each in announced.issued}
-            known.update(each.name for each in announced.revoked)
+            known = {each.name for each in announced.issued} | {each.name for each in announced.revoked}
             if request.name not in known and not request.force:
                 raise NotFoundError(
                     f"no valid certificate was issued to {request.name}",
@@ -336,7 +326,9 @@ class KeyRotationOperations:
                     f"listed: kingbus ca revoke {format_shell_arguments(request.name, force=True)}",
                 )
             others = [each for each in announced.revoked if each.name != request.name]
-            revoked = _build_revocation(request.name)
+            revoked = RevokedCertificates(
+                name=request.name, time=int(time.time()), serial_prefix=secrets.randbits(63) + 1
+            )
             if len(others) >= REVOKED_MAX:
                 others.remove(_find_obsolete_revocation(others))
             issued = [each for each in announced.issued if each.name != request.name]
@@ -345,7 +337,7 @@ class KeyRotationOperations:
             announced.revoked.extend([*others, revoked])
             await self._propose_key_record(announced)
             _log.info("client certificates were revoked", name=request.name)
-            return [each.model_dump() for each in list_client_certificates(announced)]
+            return list_client_certificates(announced)
 
     async def revoke_if_issued(self, names: Collection[str]) -> None:
         """Revoke the certificates of those names that have any."""
@@ -399,8 +391,7 @@ class KeyRotationOperations:
     async def _revoke_unused_join_tokens(self) -> None:
         state = self._relays.state
         for token in [each for each in state.join_tokens.values() if not each.used_by]:
-            revoked = JoinToken(id=token.id, revoked=True)
-            await propose(self._node, state, Command(join_token=revoked))
+            await propose(self._node, state, Command(join_token=JoinToken(id=token.id, revoked=True)))
             _log.info("join token revoked, because the cluster key has changed", id=token.id)
 
     def problems(self) -> Iterator[Problem]:
@@ -455,10 +446,6 @@ class KeyRotationOperations:
         await propose(self._node, self._relays.state, Command(cluster_key=announced))
 
 
-def _build_revocation(name: str) -> RevokedCertificates:
-    return RevokedCertificates(name=name, time=int(time.time()), serial_prefix=secrets.randbits(63) + 1)
-
-
 def members_without_key(key_id: str, cluster: Cluster, state: RelayState) -> list[str]:
     """Return the names of the nodes that have not reported having the encryption key `key_id`."""
     known = state.members
@@ -481,10 +468,10 @@ def _record_former_authority(
     record_ca_rotation(announced)
 
 
-def _rotated_authority_reply(announced: ClusterKey) -> dict[str, Any]:
+def _rotated_authority_reply(announced: ClusterKey) -> models.RotatedAuthorityData:
     return models.RotatedAuthorityData(
         generation=max(announced.generation, 1), clients=clients_expiring_at_next_rotation(announced)
-    ).model_dump()
+    )
 
 
 def _require_client_certs_stay_valid(announced: ClusterKey, request: models.RotateKey | models.RotateAuthority) -> None:

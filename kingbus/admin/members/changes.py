@@ -12,7 +12,6 @@ import trio
 from kingbus.admin.api import schema
 from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError
 from kingbus.admin.api.member_requests import Forward, unpacked
-from kingbus.admin.api.schema import member_id_text
 from kingbus.admin.channels.part import ChannelPart
 from kingbus.admin.common.audit import AuditLogWriter, redact_request_body
 from kingbus.admin.common.operation import (
@@ -27,7 +26,6 @@ from kingbus.admin.common.operation import (
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.members import models
-from kingbus.admin.members.models import ClusterMemberData, MemberData
 from kingbus.admin.members.renewal import MemberReplacement, revoke_join_tokens_used_by_name
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
@@ -38,7 +36,6 @@ from kingbus.base.pb.command_pb2 import Command, MemberAttributes
 from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT, Problem, get_problem_kind
 from kingbus.base.security.secrets import WrongKeyError
 from kingbus.cluster.node.raft_driver import RaftDriver
-from kingbus.cluster.node.status import NodeStatus
 from kingbus.raft.errors import ProposalDroppedError
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
@@ -51,12 +48,11 @@ _MEMBER_ROUTE_ERROR_STATUSES: Final = (*WRITE_ROUTE_ERROR_STATUSES, 410)
 _log = get_logger("admin")
 
 
-def member_list_from_state(applied: AppliedRaftState, _body: object) -> list[dict[str, Any]]:
+def member_list_from_state(applied: AppliedRaftState, _body: object) -> Any:
     """Build the list of cluster members from this node's own state. It serves as the reply to a membership change that
     succeeded although the leader's reply was lost.
     """
-    found = describe_members(applied.cluster, applied.cluster_wide_state)
-    return [member.model_dump(by_alias=True) for member in found]
+    return schema.dump_models(describe_members(applied.cluster, applied.cluster_wide_state))
 
 
 def was_member_added(applied: AppliedRaftState, body: Any) -> bool:
@@ -101,7 +97,12 @@ class MemberOperations:
         reveals_no_table_data=True,
     )
     def cluster(self) -> list[models.ClusterMemberData]:
-        return describe_members_with_status(self.node.cluster, self.relays.state, self.node.status())
+        status = self.node.status()
+        leader, up = schema.member_id_text(status.leader_id), set(map(schema.member_id_text, status.up))
+        return [
+            models.ClusterMemberData(**dict(member), is_leader=member.id == leader, is_up=member.id in up)
+            for member in self.list_members()
+        ]
 
     @Route(
         "GET",
@@ -113,12 +114,6 @@ class MemberOperations:
     )
     def list_members(self) -> list[models.MemberData]:
         return describe_members(self.node.cluster, self.relays.state)
-
-    def _member_list_as_json(self) -> list[dict[str, Any]]:
-        return [member.model_dump(by_alias=True) for member in self.list_members()]
-
-    def _find_member(self, name: str) -> Member:
-        return self.node.cluster.find(name)
 
     def _check_new_leader_can_replicate(self) -> None:
         """Raise ConflictError if the source currently refuses the relay's login. The present leader may still have a
@@ -142,7 +137,6 @@ class MemberOperations:
         role=AdminApiRole.ADMIN,
         summary="Add a member",
         audit_words="add/added a member",
-        reply_data_type=list[models.MemberData],
         needs_peer_port=True,
         dials=("peer_url",),
         prepare_request_method=_resolve_wildcard_peer_url,
@@ -150,7 +144,7 @@ class MemberOperations:
             already_done_http_status=409, is_done=was_member_added, build_success_reply=member_list_from_state
         ),
     )
-    async def add(self, request: models.AddMember) -> list[dict[str, Any]]:
+    async def add(self, request: models.AddMember) -> list[models.MemberData]:
         """Add a node to the Raft cluster and return the list of members. A joining node can safely repeat
         its request.
         """
@@ -172,10 +166,10 @@ class MemberOperations:
         _require_same_role_on_join_retry(request, known)
         return True
 
-    async def add_validated_member(self, request: models.AddMember, *, is_added: bool) -> list[dict[str, Any]]:
+    async def add_validated_member(self, request: models.AddMember, *, is_added: bool) -> list[models.MemberData]:
         """Add a member to the cluster after `validate_joining_member` has accepted it, and return the member list."""
         if is_added:
-            return self._member_list_as_json()
+            return self.list_members()
         admin_urls = [request.admin_url] if request.admin_url is not None else []
         member = await self.node.membership.add(
             request.name,
@@ -185,7 +179,7 @@ class MemberOperations:
             promote=request.promote,
         )
         _log.info("member added", name=member.name, id=f"{member.id:x}", learner=member.learner)
-        return self._member_list_as_json()
+        return self.list_members()
 
     async def _require_joiner_has_cluster_key(self, request: models.AddMember) -> None:
         """Raise ConflictError if the joining node is configured with a different encryption key than the cluster's.
@@ -207,20 +201,19 @@ class MemberOperations:
         role=AdminApiRole.ADMIN,
         summary="Move a member to another peer URL",
         audit_words="move/moved a member to another peer URL",
-        reply_data_type=list[models.MemberData],
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
         needs_peer_port=True,
         dials=("new_peer_url",),
     )
-    async def update(self, request: models.UpdateMember) -> list[dict[str, Any]]:
-        member = self._find_member(request.name)
+    async def update(self, request: models.UpdateMember) -> list[models.MemberData]:
+        member = self.node.cluster.find(request.name)
         if member.peer_urls == (normalize_url(request.new_peer_url),):
             # The member already has the requested peer URL, perhaps from an earlier attempt, so there is nothing to
             # change.
-            return self._member_list_as_json()
+            return self.list_members()
         await self.node.membership.update(member.id, [request.new_peer_url])
         _log.info("member moved", name=member.name, peer_url=request.new_peer_url)
-        return self._member_list_as_json()
+        return self.list_members()
 
     @contextlib.asynccontextmanager
     async def _moving_replicas_off(self, member: Member) -> AsyncIterator[None]:
@@ -259,17 +252,16 @@ class MemberOperations:
         role=AdminApiRole.ADMIN,
         summary="Remove a member",
         audit_words="remove/removed a member",
-        reply_data_type=list[models.MemberData],
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
         prepare_request_method=_audit_own_removal,
         retry_rule=LostReplyRetryRule(already_done_http_status=410, build_success_reply=member_list_from_state),
     )
-    async def remove(self, request: models.RemoveMember) -> list[dict[str, Any]]:
+    async def remove(self, request: models.RemoveMember) -> list[models.MemberData]:
         if request.id is not None:
             what = f"member {request.name!r} with id {request.id}"
             member = self.node.cluster.require(int(request.id, 16), what=what)
         else:
-            member = self._find_member(request.name)
+            member = self.node.cluster.find(request.name)
         if request.peer_url is not None and normalize_url(request.peer_url) not in member.peer_urls:
             raise NotFoundError(f"member {member.name} has no peer URL {request.peer_url}")
         if member.name == self.name:
@@ -279,7 +271,7 @@ class MemberOperations:
         async with self._moving_replicas_off(member):
             await self.node.membership.remove(member.id)
         _log.info("member removed", name=member.name, id=f"{member.id:x}")
-        return self._member_list_as_json()
+        return self.list_members()
 
     @LeaderRoute(
         "POST",
@@ -287,17 +279,16 @@ class MemberOperations:
         role=AdminApiRole.ADMIN,
         summary="Make a learner a voter",
         audit_words="make/made a learner a voter",
-        reply_data_type=list[models.MemberData],
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
     )
-    async def promote(self, request: models.NameMember) -> list[dict[str, Any]]:
-        member = self._find_member(request.name)
+    async def promote(self, request: models.NameMember) -> list[models.MemberData]:
+        member = self.node.cluster.find(request.name)
         if member.learner:
             # Ignore the error if the learner has become a voter by itself while this request waited.
             with contextlib.suppress(NotALearnerError):
                 await self.node.membership.promote(member.id)
                 _log.info("member promoted", name=member.name)
-        return self._member_list_as_json()
+        return self.list_members()
 
     @LeaderRoute(
         "POST",
@@ -305,19 +296,18 @@ class MemberOperations:
         role=AdminApiRole.ADMIN,
         summary="Make a voter a learner",
         audit_words="make/made a voter a learner",
-        reply_data_type=list[models.MemberData],
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
     )
-    async def demote(self, request: models.NameMember) -> list[dict[str, Any]]:
-        member = self._find_member(request.name)
+    async def demote(self, request: models.NameMember) -> list[models.MemberData]:
+        member = self.node.cluster.find(request.name)
         if member.learner:
-            return self._member_list_as_json()
+            return self.list_members()
         if member.name == self.name:
             self._check_new_leader_can_replicate()
         with contextlib.suppress(NotAVoterError):
             await self.node.membership.demote(member.id)
             _log.info("member demoted", name=member.name)
-        return self._member_list_as_json()
+        return self.list_members()
 
     async def _prepare_replace_request(
         self, request: models.ReplaceMember, call: HttpRequestContext
@@ -333,7 +323,6 @@ class MemberOperations:
         role=AdminApiRole.ADMIN,
         summary="Replace a cluster member with an empty node of the same name, or with another node",
         audit_words="replace/replaced a member",
-        reply_data_type=list[models.MemberData],
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
         needs_peer_port=True,
         dials=("peer_url",),
@@ -342,22 +331,22 @@ class MemberOperations:
             already_done_http_status=410, is_done=_was_member_replaced, build_success_reply=member_list_from_state
         ),
     )
-    async def replace(self, request: models.ReplaceMember) -> list[dict[str, Any]]:
+    async def replace(self, request: models.ReplaceMember) -> list[models.MemberData]:
         if request.new_name is None:
             await self.renewal.replace_with_empty_node(request)
-            return self._member_list_as_json()
-        replaced = self._find_member(request.name)
+            return self.list_members()
+        replaced = self.node.cluster.find(request.name)
         if replaced.name == self.name:
             self._check_new_leader_can_replicate()
         await revoke_join_tokens_used_by_name(self.node, self.relays, request.new_name)
         peer_urls = [request.peer_url] if request.peer_url is not None else []
         admin_urls = [request.admin_url] if request.admin_url is not None else []
         if not peer_urls:
-            self._find_member(request.new_name)  # A mistyped name should move no replica.
+            self.node.cluster.find(request.new_name)  # A mistyped name should move no replica.
         async with self._moving_replicas_off(replaced):
             member = await self.node.membership.replace(replaced.id, request.new_name, peer_urls, admin_urls)
         _log.info("member replaced", name=replaced.name, by=member.name, id=f"{member.id:x}")
-        return self._member_list_as_json()
+        return self.list_members()
 
     @LeaderRoute(
         "POST",
@@ -366,20 +355,18 @@ class MemberOperations:
         summary="Transfer leadership",
         audit_words="transfer/transferred leadership",
         body_is_optional=True,
-        reply_data_type=models.LeaderData,
         error_statuses=_MEMBER_ROUTE_ERROR_STATUSES,
     )
-    async def transfer(self, request: models.TransferLeader) -> dict[str, Any]:
+    async def transfer(self, request: models.TransferLeader) -> models.LeaderData:
         """Transfer the Raft leadership to another member, and return the new leader's id and name."""
-        target = self._find_member(request.name) if request.name else None
+        target = self.node.cluster.find(request.name) if request.name else None
         if target is not None and target.learner:
             raise ConflictError(f"member {target.name} is a learner and cannot lead")
         if target is None or target.name != self.name:
             self._check_new_leader_can_replicate()
         leader_id = await self.node.handover.transfer(target.id if target else None)
         leader = self.node.cluster.require(leader_id)
-        data = models.LeaderData(id=schema.member_id_text(leader.id), name=leader.name)
-        return data.model_dump(by_alias=True)
+        return models.LeaderData(id=schema.member_id_text(leader.id), name=leader.name)
 
     async def publish_own_attributes(self, attributes: MemberAttributes) -> None:
         """Store the attributes that this node publishes about itself, such as its version and admin URLs, in the Raft
@@ -413,38 +400,19 @@ def _require_same_role_on_join_retry(request: models.AddMember, known: Member) -
         )
 
 
-def describe_members(cluster: Cluster, state: RelayState) -> list[MemberData]:
-    """Build the admin API's list of cluster nodes, sorted by name."""
+def describe_members(cluster: Cluster, state: RelayState) -> list[models.MemberData]:
+    """Build the admin API's list of cluster nodes, sorted by name. A member has the admin URLs that it has announced,
+    or else those with which it was added.
+    """
+    announced = {member.id: state.members.get(member.id) or MemberAttributes() for member in cluster}
     return [
-        MemberData(
-            id=member_id_text(member.id),
+        models.MemberData(
+            id=schema.member_id_text(member.id),
             name=member.name,
             peer_urls=list(member.peer_urls),
-            admin_urls=_member_admin_urls(member, state),
+            admin_urls=list(announced[member.id].admin_urls or member.admin_urls),
             is_learner=member.learner,
-            version=_member_version(member, state),
+            version=announced[member.id].version or None,
         )
         for member in sorted(cluster, key=lambda member: member.name)
     ]
-
-
-def describe_members_with_status(cluster: Cluster, state: RelayState, status: NodeStatus) -> list[ClusterMemberData]:
-    """Build the admin API's list of cluster nodes, including whether each is up and whether it is the Raft leader."""
-    leader = member_id_text(status.leader_id)
-    up = {member_id_text(member_id) for member_id in status.up}
-    return [
-        ClusterMemberData(**dict(member), is_leader=member.id == leader, is_up=member.id in up)
-        for member in describe_members(cluster, state)
-    ]
-
-
-def _member_admin_urls(member: Member, state: RelayState) -> list[str]:
-    """Return the admin URLs that the member has announced, or else the URLs with which it was added."""
-    attributes = state.members.get(member.id)
-    urls = list(attributes.admin_urls) if attributes is not None else []
-    return urls or list(member.admin_urls)
-
-
-def _member_version(member: Member, state: RelayState) -> str | None:
-    attributes = state.members.get(member.id)
-    return attributes.version or None if attributes is not None else None

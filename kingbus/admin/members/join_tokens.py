@@ -4,16 +4,23 @@ The node first asks the admin API for the cluster's certificate authority and th
 These are not secret, and the node verifies them with the token's fingerprint. The node then calls a member over TLS
 with the token's secret, and `JoinCallHandler` answers that call. The leader checks the token, connects back to the
 node, records who uses the token, and adds the member (`admit`). The answer contains the cluster key.
+
+A node with `apply-changes` asks to join by itself (`ListedNodeAdmission`), and its proof is the cluster key. Whoever
+has that key can already issue a member's certificate, so the call gives it nothing new. The reply has no secret. The
+leader admits the node with a join token that it makes for this purpose, so the node is dialled back, and nobody can
+fetch the key in the new member's name.
 """
 
 import contextlib
 import json
 import secrets
 import ssl
+from base64 import b64decode, b64encode
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 from urllib.parse import urlsplit
 
+from google.protobuf.message import DecodeError
 from pydantic import Field, StrictBool, StrictInt
 
 from kingbus.admin.api import schema
@@ -50,8 +57,8 @@ from kingbus.base.log import get_logger
 from kingbus.base.membership.cluster import ChangeKind, MemberChange
 from kingbus.base.membership.errors import JointConfigurationError
 from kingbus.base.membership.member import Member, normalize_url
-from kingbus.base.pb.command_pb2 import Command, JoinToken
-from kingbus.base.security.secrets import Secret
+from kingbus.base.pb.command_pb2 import Command, JoinToken, Sealed
+from kingbus.base.security.secrets import ClusterKeyring, Secret, SecretError
 from kingbus.base.texts import escape_and_truncate
 from kingbus.cluster.node.clocks import read_voters_time
 from kingbus.cluster.node.raft_driver import RaftDriver
@@ -59,6 +66,7 @@ from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.state.configuration import describe_exceeded_token_limit
 from kingbus.relay.state.contents import copy_protobuf_message
+from kingbus.transport.errors import CallRefusedError
 
 JOIN_RPC_METHOD: Final = "join"
 JOIN_PATH: Final = "/join"
@@ -66,9 +74,14 @@ ADMIT_MEMBER_PATH: Final = "/internal/join"
 _JOIN_TOKENS_PATH: Final = "/tokens"
 _CREATE_TOKEN_HINT: Final = "create another one: kingbus token create"
 
-_log = get_logger("admin")
 TOKEN_SECONDS = 3600
 TOKEN_SECONDS_MAX = 365 * 86400
+
+LISTED_JOIN_RPC_METHOD: Final = "join-listed"
+_ADMIT_LISTED_PATH: Final = "/internal/join-listed"
+_LISTED_TOKEN_SECONDS: Final = 600
+
+_log = get_logger("admin")
 
 
 class CreateToken(Body):
@@ -279,7 +292,7 @@ class JoinTokenOperations:
             build_success_reply=member_list_from_state,
         ),
     )
-    async def admit(self, request: AdmitMember) -> list[dict[str, Any]]:
+    async def admit(self, request: AdmitMember) -> list[models.MemberData]:
         """On the leader, add a node that presents a valid join token to the cluster, and return the list of members.
 
         The same node may repeat the request. The token is marked as used before the node is added, so that one token
@@ -353,15 +366,15 @@ class JoinTokenOperations:
         await propose(self.node, self.relays.state, Command(join_token=token))
 
 
+@dataclass(eq=False, kw_only=True)
 class JoinCallHandler:
     """Handles the peer call with which a new node presents its join token. `forward` sends a request to the Raft
     leader.
     """
 
-    def __init__(self, *, forward: Forward, keys: ClusterKeyDistributor, audit: AuditLogWriter | None = None) -> None:
-        self._forward = forward
-        self._keys = keys
-        self._audit = audit
+    forward: Forward
+    keys: ClusterKeyDistributor
+    audit: AuditLogWriter
 
     async def handle_join_request(self, _caller: int, body: bytes) -> bytes:
         """Handle a new node's request to join the cluster with a token. Return a JSON reply with the members and the
@@ -388,7 +401,7 @@ class JoinCallHandler:
         who = f"(join token {id_of(secret_hash)})"
         admitted = {"secret_hash": secret_hash, "member": member.model_dump(mode="json", exclude_unset=True)}
         try:
-            members = await self._forward("POST", ADMIT_MEMBER_PATH, admitted)
+            members = await self.forward("POST", ADMIT_MEMBER_PATH, admitted)
         except KingbusError as error:
             # Write a refused join attempt to the replicated audit log only if its token exists. Anybody can send
             # invented tokens, and could otherwise flood that log.
@@ -396,20 +409,19 @@ class JoinCallHandler:
             await self._audit_join_attempt(who, member, refusal=str(error), replicate=is_known)
             raise
         await self._audit_join_attempt(who, member)
-        return {"members": members, "cluster_key": (await self._keys.export_keys_for_peer()).hex()}
+        return {"members": members, "cluster_key": (await self.keys.export_keys_for_peer()).hex()}
 
     async def _audit_join_attempt(
         self, who: str, member: models.AddMember, *, refusal: str = "", replicate: bool = True
     ) -> None:
-        if self._audit is not None:
-            await self._audit.record_request(
-                who=who,
-                address=escape_and_truncate(urlsplit(member.peer_url).hostname or ""),
-                action="join",
-                details=json.dumps({"name": member.name, "peer_url": escape_and_truncate(member.peer_url)}),
-                refusal=refusal,
-                replicate=replicate,
-            )
+        await self.audit.record_request(
+            who=who,
+            address=escape_and_truncate(urlsplit(member.peer_url).hostname or ""),
+            action="join",
+            details=json.dumps({"name": member.name, "peer_url": escape_and_truncate(member.peer_url)}),
+            refusal=refusal,
+            replicate=replicate,
+        )
 
 
 def describe_join_token(token: JoinToken, now: float) -> TokenData:
@@ -425,3 +437,72 @@ def describe_join_token(token: JoinToken, now: float) -> TokenData:
         expires=time_text(token.expires),
         used_by=token.used_by or None,
     )
+
+
+def encode_join_request(member: models.AddMember, keys: ClusterKeyring) -> bytes:
+    """Build the body of the call, with a proof for each key of the file. The cluster may use any of them."""
+    text = member.model_dump_json(exclude_unset=True)
+    proofs = [each.encrypt_text("", _purpose(text)).SerializeToString() for each in (keys, *keys.decrypt_only_keys)]
+    return json.dumps({"member": text, "proofs": [b64encode(each).decode() for each in proofs]}).encode()
+
+
+def decode_join_request(body: bytes, keys: ClusterKeyring) -> models.AddMember:
+    """Return the node that asks. Raises CallRefusedError unless it has the cluster's present key."""
+    try:
+        request = json.loads(body)
+        text = str(request["member"])
+        proofs = [Sealed.FromString(b64decode(each)) for each in request["proofs"]]
+        keys.open(next((each for each in proofs if each.key_id == keys.key_id), Sealed()), _purpose(text))
+        member = validated(models.AddMember, json.loads(text))
+    except SecretError:
+        raise CallRefusedError(403, "the node's cluster-key-file lacks the cluster's key") from None
+    except ValueError, KeyError, TypeError, RecursionError, DecodeError, KingbusError:
+        raise CallRefusedError(400, "not a request to join") from None
+    if not member.dial_back:
+        raise CallRefusedError(400, "member.dial_back is required")
+    return member
+
+
+def _purpose(member: str) -> str:
+    return f"request to join: {member}"
+
+
+@dataclass(eq=False, kw_only=True)
+class ListedNodeAdmission:
+    """Answers such a node at any member, and adds it at the leader."""
+
+    node: RaftDriver
+    keys: ClusterKeyDistributor
+    members: MemberOperations
+    tokens: JoinTokenOperations
+    forward: Forward
+    audit: AuditLogWriter
+
+    async def handle_join_request(self, _caller: int, body: bytes) -> bytes:
+        try:
+            member = decode_join_request(body, await self.keys.wait_for_cluster_key())
+            was_added = await self.forward(
+                "POST", _ADMIT_LISTED_PATH, member.model_dump(mode="json", exclude_unset=True)
+            )
+        except CallRefusedError:
+            raise
+        except KingbusError as error:
+            raise CallRefusedError(status_of(error), error.explain()) from error
+        if was_added:
+            details = json.dumps({"name": member.name, "peer_url": member.peer_url})
+            await self.audit.record_request(who="(cluster key)", address="", action="join", details=details)
+        return b""
+
+    @ForwardedLeaderOperation("POST", _ADMIT_LISTED_PATH, needs_peer_port=True)
+    async def admit_listed(self, request: models.AddMember) -> bool:
+        """Add the node as a learner that will be promoted, unless it is a member. Return whether it was added."""
+        known = self.node.cluster.named(request.name)
+        if known is not None and normalize_url(request.peer_url) in known.peer_urls:
+            return False
+        # The node repeats a refused request, which must not leave a token behind each time.
+        await self.members.validate_joining_member(request)
+        self.tokens.check_name_and_url_unused(request)
+        secret_hash = hash_of(new_secret())
+        await self.tokens.store(CreateToken(ttl=_LISTED_TOKEN_SECONDS, secret_hash=secret_hash))
+        await self.tokens.admit(AdmitMember(secret_hash=secret_hash, member=request))
+        return True

@@ -26,6 +26,7 @@ from kingbus.admin.api.errors import (
     status_of,
 )
 from kingbus.admin.api.member_requests import packed
+from kingbus.admin.api.schema import dump_models
 from kingbus.admin.api.validation import validated
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common.operation import (
@@ -341,12 +342,13 @@ class LeaderRequestForwarder:
         request = validated(operation.body, body) if operation.body is not None else None
         try:
             subject = operation.get_handler_object(name)
-            return await call_with_named_arguments(
+            result = await call_with_named_arguments(
                 operation.handler_method, subject, request=request, body=body, channel=name
             )
         except KingbusError as error:
             error.hint = add_channel_option_to_commands(error.hint, name)
             raise
+        return dump_models(result)
 
     def _require_peer_port(self) -> None:
         own = self.node.cluster.get(self.node.status().member_id)

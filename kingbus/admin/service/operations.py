@@ -12,18 +12,16 @@ from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.servers import ListenerConfigStore, ReplicaPortOperations
 from kingbus.admin.channels.source_status import SourceStatus
 from kingbus.admin.common.audit import AuditLogWriter, LeaderAuditLogAppender
-from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import AdminOperation, operations_of_class, operations_of_objects
+from kingbus.admin.common.proposals import catch_up
 from kingbus.admin.files.binlog_files import BinlogFileRoutes
-from kingbus.admin.files.member_storage import MemberStorageOperations
 from kingbus.admin.files.purges import PurgeOperations
-from kingbus.admin.files.storage import RaftLogInspectionOperations
+from kingbus.admin.files.storage import MemberStorageOperations, RaftLogInspectionOperations
 from kingbus.admin.health.report import AdminPortProbes
 from kingbus.admin.journal.reader import JournalReader
 from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.members.changes import MemberOperations
-from kingbus.admin.members.join_tokens import JoinTokenOperations
-from kingbus.admin.members.listed_nodes import ListedNodeAdmission
+from kingbus.admin.members.join_tokens import JoinTokenOperations, ListedNodeAdmission
 from kingbus.admin.members.renewal import MemberReplacement
 from kingbus.admin.members.stopping import StopTurns
 from kingbus.admin.service.additions import Additions

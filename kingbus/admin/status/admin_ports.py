@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Final, TypeAlias
 
-from kingbus.admin.api.reply_dates import measure_clock_difference
+from kingbus.admin.api.client_base import measure_clock_difference
 from kingbus.admin.health.report import AdminPortProbeResult, AdminPortProbes
 from kingbus.base.api_types import ClusterMemberData
 from kingbus.base.inputs.addresses import MemberUrl

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 import trio
 
-from kingbus.admin.common.catch_up import NodeLaggingError
+from kingbus.admin.common.proposals import NodeLaggingError
 from kingbus.admin.users.plan import list_users_for_listener
 from kingbus.base.pb.command_pb2 import ServerConfig, User
 from kingbus.base.security.requirement import NO_TLS_CONNECTION, ConnectionTlsProperties

@@ -6,6 +6,7 @@ from typing import Annotated, Final
 import typer
 
 from kingbus.admin.api.client import AdminApiError, CertificateError, NodeWaitingError
+from kingbus.admin.health.checks.addresses import list_uncompared_candidates
 from kingbus.admin.health.checks.failed_requests import build_unreachable_node_finding
 from kingbus.admin.health.checks.finding import (
     EXIT_CODE_BY_LEVEL,
@@ -15,7 +16,6 @@ from kingbus.admin.health.checks.finding import (
     sort_by_severity,
     worst_finding_level,
 )
-from kingbus.admin.health.checks.rows import list_uncompared_candidates
 from kingbus.admin.health.checks.source_logins import (
     drop_retested_refusals,
     find_refused_queries_as_logins,

@@ -1,4 +1,4 @@
-"""Lets an empty node with `apply-changes` ask the running cluster to add it. `admin.members.listed_nodes` answers."""
+"""Lets an empty node with `apply-changes` ask the running cluster to add it. `admin.members.join_tokens` answers."""
 
 import json
 import secrets
@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from kingbus.admin.members.listed_nodes import LISTED_JOIN_RPC_METHOD, encode_join_request
+from kingbus.admin.members.join_tokens import LISTED_JOIN_RPC_METHOD, encode_join_request
 from kingbus.admin.members.models import AddMember
 from kingbus.base import log
 from kingbus.base.errors import KingbusError

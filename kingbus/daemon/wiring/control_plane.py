@@ -7,14 +7,12 @@ from itertools import chain
 
 from kingbus import __version__
 from kingbus.admin.api.schema import member_id_text
-from kingbus.admin.files.member_storage import STORAGE_RPC_METHOD
-from kingbus.admin.files.storage import RaftLogInspectionOperations
+from kingbus.admin.files.storage import STORAGE_RPC_METHOD, RaftLogInspectionOperations
 from kingbus.admin.journal.webhook import ClusterEventWebhook
 from kingbus.admin.journal.writer import JournalWriter
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.members.join_tokens import JOIN_RPC_METHOD as JOIN_METHOD
-from kingbus.admin.members.join_tokens import JoinCallHandler
-from kingbus.admin.members.listed_nodes import LISTED_JOIN_RPC_METHOD
+from kingbus.admin.members.join_tokens import LISTED_JOIN_RPC_METHOD, JoinCallHandler
 from kingbus.admin.members.stopping import STOP_RPC_METHOD
 from kingbus.admin.service.additions import Additions
 from kingbus.admin.service.forwarding import FORWARD_RPC_METHOD as ADMIN_METHOD

@@ -3,9 +3,8 @@
 from collections.abc import Callable
 from functools import partial
 
-from kingbus.admin.keys.announcements import KeyAndCertificateAnnouncer
 from kingbus.admin.keys.cluster_key import CLUSTER_KEY_RPC_METHOD as KEY_METHOD
-from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
+from kingbus.admin.keys.cluster_key import ClusterKeyDistributor, KeyAndCertificateAnnouncer
 from kingbus.admin.keys.listener_certificate import ListenerCertificate
 from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.service.operations import AdminOperationRegistry

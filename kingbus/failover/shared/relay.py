@@ -19,8 +19,7 @@ from dataclasses import asdict, replace
 from http import HTTPStatus
 from typing import Any, Final, cast
 
-from kingbus.admin.api import listener_tls
-from kingbus.admin.api.client import AdminApiError, AdminClient
+from kingbus.admin.api.client import AdminApiError, AdminClient, is_tls_offered
 from kingbus.base import api_types
 from kingbus.base.api_types import (
     CreateUser,
@@ -154,7 +153,7 @@ class PromotionRelayClient:
         )
 
     def is_tls_offered(self, dialect: ReplicationSqlDialect) -> bool:
-        return listener_tls.is_tls_offered(self._member.api, dialect)
+        return is_tls_offered(self._member.api, dialect)
 
     def report_start_and_check_row_loss(self, server: AdminServerConnection, facts: DatabaseServerFacts) -> str:
         """Report a source's start time and durability settings to the relay. Return why the server may have lost rows

@@ -101,7 +101,7 @@ def begin(
                 reject_unexplained_gtid_gaps(api, server, status, status.replicated_gtids, channel)
         source = api.get_binlog_server_nodes(channel=channel)
         dialect = ReplicationSqlDialect.from_flavor_and_version(source["flavor"], source["version"])
-        from kingbus.admin.api.listener_tls import is_tls_offered
+        from kingbus.admin.api.client import is_tls_offered
 
         tls = tls or is_tls_offered(api, dialect)
         if left_out := omitted.find_gtids_to_omit(api, channel, end):

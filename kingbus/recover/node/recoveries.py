@@ -27,7 +27,6 @@ from kingbus.admin.api.member_requests import Forward, unpacked
 from kingbus.admin.api.schema import Body, OfChannel, Tables
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.source_status import SourceStatus
-from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import (
     WRITE_ROUTE_ERROR_STATUSES,
     ForwardedLeaderOperation,
@@ -35,7 +34,7 @@ from kingbus.admin.common.operation import (
     LostReplyRetryRule,
     Route,
 )
-from kingbus.admin.common.proposals import propose
+from kingbus.admin.common.proposals import catch_up, propose
 from kingbus.admin.status.models import LogEndData, RecoveryData
 from kingbus.admin.users.capture import enforce_table_patterns_size_limit
 from kingbus.archive.node.routes import get_archiver

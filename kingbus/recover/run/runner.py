@@ -8,8 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final
 
-from kingbus.admin.api.client import AdminApiError, AdminClient
-from kingbus.admin.api.listener_tls import is_tls_offered
+from kingbus.admin.api.client import AdminApiError, AdminClient, is_tls_offered
 from kingbus.admin.api.packed_gtids import compress_gtid_text
 from kingbus.base.api_types import BeginRecovery, LeftOut, RecoveryPlanData
 from kingbus.base.backoff import ExponentialBackoff

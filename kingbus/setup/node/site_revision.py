@@ -6,9 +6,8 @@ from pydantic import Field
 
 from kingbus.admin.api.errors import ConflictError
 from kingbus.admin.api.schema import Body, Data
-from kingbus.admin.common.catch_up import catch_up
 from kingbus.admin.common.operation import LeaderRoute, Route
-from kingbus.admin.common.proposals import propose
+from kingbus.admin.common.proposals import catch_up, propose
 from kingbus.base.pb.command_pb2 import Command, SiteRevision
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.relay.accounts.roles import AdminApiRole

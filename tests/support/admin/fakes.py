@@ -16,7 +16,7 @@ import trio
 from kingbus.admin.api.errors import ConflictError, UnavailableError
 from kingbus.admin.channels.source import SourceOperations
 from kingbus.admin.http.page.events import collect_audit_words
-from kingbus.admin.keys.announcements import KeyAndCertificateAnnouncer
+from kingbus.admin.keys.cluster_key import KeyAndCertificateAnnouncer
 from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.service.additions import Additions
 from kingbus.admin.service.operations import AdminOperationRegistry, NodeServices

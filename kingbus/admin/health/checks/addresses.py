@@ -1,17 +1,30 @@
-"""Puts the addresses of recorded database servers into advice. This module does no I/O."""
+"""Puts the addresses of recorded database servers into advice, and names the candidates whose rows were never compared.
+The latter is a note of `doctor`, and no problem. This module does no I/O.
+"""
 
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
 from kingbus.admin.health.checks.finding import Finding, quote_command
+from kingbus.admin.health.report import ClusterHealthReport
+from kingbus.admin.health.status_rows import receiver_status_by_channel
 from kingbus.admin.health.table import is_managed, pick_remedy
 from kingbus.base.api_types import InstanceData, SyncerStatusData
 from kingbus.base.problems import Need
-from kingbus.base.texts import format_promotion_command, quote_shell_word
+from kingbus.base.texts import (
+    add_channel_option_to_commands,
+    format_instance_verify_command,
+    format_promotion_command,
+    quote_shell_word,
+)
 from kingbus.mysql.protocol.versions import parse_server_version
+from kingbus.relay.state.instances import ROLE_REPLICA
 
 _USABLE_VERDICTS: Final = ("ready", "behind", "unchecked")
 """From best to worst. Without a guard a sound replica is `unchecked`; the promotion checks it."""
+
+_NEVER_COMPARED: Final = "this candidate's rows were never compared with the source's, and can differ under equal GTIDs"
 
 
 def best_candidate(source: SyncerStatusData) -> str:
@@ -66,3 +79,13 @@ def fill_addresses(found: Finding, source: SyncerStatusData) -> Finding:
     if found.kind.names_candidate and (candidate := best_candidate(source)):
         advice = advice.replace(format_promotion_command("HOST:PORT"), format_promotion_command(candidate))
     return replace(found, advice=advice)
+
+
+def list_uncompared_candidates(report: ClusterHealthReport) -> Iterator[tuple[str, str]]:
+    """Yield the subject and the text of each note. A suspect server gets none, because it has a problem."""
+    for channel, source in receiver_status_by_channel(report).items():
+        for row in () if is_managed(source) else source.get("instances") or ():
+            is_candidate = row["role"] == ROLE_REPLICA and row["may_promote"] and not row["lacks"]
+            if is_candidate and not row.get("verified_at"):
+                command = add_channel_option_to_commands(format_instance_verify_command(row["address"]), channel)
+                yield f"rows of {row['address']}", f"{_NEVER_COMPARED}. To compare them, reading every table: {command}"

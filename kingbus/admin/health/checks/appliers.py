@@ -5,7 +5,7 @@ The replica itself must be asked, because kingbus knows only which events it has
 """
 
 from collections.abc import Iterator, Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from kingbus.admin.health.checks.finding import Finding, build_finding
 from kingbus.admin.health.report import ClusterHealthReport
@@ -14,25 +14,11 @@ from kingbus.admin.health.subjects import Subject
 from kingbus.admin.health.summary import REPLICA_LAG_WARNING_SECONDS, format_duration_rounded_down
 from kingbus.base.problems import ProblemCode
 
-
-class ReplicaStatusRow(Protocol):
-    """The fields of one row of a replica's SHOW REPLICA STATUS that the health checks in this module read."""
-
-    @property
-    def source_uuid(self) -> str: ...
-    @property
-    def source_id(self) -> int: ...
-    @property
-    def applies(self) -> bool: ...
-    @property
-    def apply_error(self) -> object: ...
-    @property
-    def seconds_behind(self) -> int: ...
-    @property
-    def delay(self) -> int: ...
+if TYPE_CHECKING:
+    from kingbus.mysql.servers.replica_status import ReplicaStatus
 
 
-def select_channels_from_relay(rows: Sequence[ReplicaStatusRow], report: ClusterHealthReport) -> list[ReplicaStatusRow]:
+def select_channels_from_relay(rows: Sequence[ReplicaStatus], report: ClusterHealthReport) -> list[ReplicaStatus]:
     """Return the rows of SHOW REPLICA STATUS whose source UUID or server id is that of this kingbus cluster. Return all
     rows if none matches.
     """
@@ -43,7 +29,7 @@ def select_channels_from_relay(rows: Sequence[ReplicaStatusRow], report: Cluster
     return found or list(rows)
 
 
-def check_replica_appliers(name: Subject, rows: Sequence[ReplicaStatusRow]) -> Iterator[Finding]:
+def check_replica_appliers(name: Subject, rows: Sequence[ReplicaStatus]) -> Iterator[Finding]:
     """Report a replica that does not apply the transactions that it receives, or applies them late."""
     for row in rows:
         error, behind = str(row.apply_error), row.seconds_behind - row.delay

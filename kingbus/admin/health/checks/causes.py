@@ -8,9 +8,8 @@ effects; see `finding.condense_findings_for_display`.
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 
-from kingbus.admin.health.checks.clocks import describe_wrong_clocks
 from kingbus.admin.health.checks.finding import CauseLink, Finding
-from kingbus.admin.health.checks.members import members_with_another_log
+from kingbus.admin.health.checks.members import describe_wrong_clocks, members_with_another_log
 from kingbus.admin.health.quorum import RaftQuorumStatus
 from kingbus.admin.health.report import ClusterHealthReport, get_receiver_error_code
 from kingbus.admin.health.status_rows import (

@@ -7,7 +7,6 @@ from typing import Final
 
 from kingbus.admin.health.checks import (
     causes,
-    clocks,
     failed_requests,
     machines,
     members,
@@ -26,7 +25,7 @@ HEALTH_CHECK_FUNCTIONS: Final[list[HealthCheck]] = [
     members.check_different_logs,
     members.find_leader_and_quorum_problems,
     members.check_absent_members,
-    clocks.check_cutting_clocks,
+    members.check_cutting_clocks,
     members.check_stuck_members,
     machines.find_starved_members,
     sources.check_waiting_commits,

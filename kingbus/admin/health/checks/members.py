@@ -1,13 +1,11 @@
-"""The health checks for the cluster's members: a lost majority or leader, members that are down or lagging, and mixed
-versions. This module does no I/O.
+"""The health checks for the cluster's members: a lost majority or leader, members that are down, lagging or waiting on
+an empty data directory, wrong clocks, and mixed versions. This module does no I/O.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from kingbus.admin.health.checks.clocks import advise_on_clock, describe_wrong_clocks
-from kingbus.admin.health.checks.empty_members import advise_on_empty_voters, describe_empty_member
 from kingbus.admin.health.checks.finding import Finding, build_finding, finding_from_member_problem
 from kingbus.admin.health.checks.warnings import list_self_reported_problems
 from kingbus.admin.health.quorum import RaftQuorumStatus
@@ -23,7 +21,14 @@ from kingbus.base.api_types import ProblemData
 from kingbus.base.errors import DIFFERENT_LOGS_ADVICE, DIFFERENT_LOGS_TEXT
 from kingbus.base.inputs.addresses import Address, MemberUrl
 from kingbus.base.inputs.units import format_size
-from kingbus.base.problems import ADD_VOTERS_ADVICE, AWAIT_ELECTION_ADVICE, FAILED_ELECTION_ADVICE, Effect, ProblemCode
+from kingbus.base.problems import (
+    ADD_VOTERS_ADVICE,
+    AWAIT_ELECTION_ADVICE,
+    CLOCK_CUTS_OFF_SECONDS,
+    FAILED_ELECTION_ADVICE,
+    Effect,
+    ProblemCode,
+)
 from kingbus.base.texts import format_shell_arguments, quote_shell_word
 
 MEMBER_LAG_WARNING_BYTES: Final = 64 << 20
@@ -34,6 +39,8 @@ the Raft leader. A healthy member stays well below both limits, even at full loa
 _RUNNING_NODE_PORT_STATES: Final = frozenset({"led", "answers", "hangs"})
 _WILDCARD_BIND_ADDRESSES: Final = frozenset({"", "0.0.0.0", "::"})  # noqa: S104
 _REPAIR_NETWORK_ADVICE: Final = "repair the network between the members' peer-urls"
+
+_LOST_MAJORITY: Final = "most members have lost their data for good, follow 'A lost majority' in the manual"
 
 
 def _members_reporting_a_leader(report: ClusterHealthReport) -> list[str]:
@@ -86,7 +93,7 @@ def find_leader_and_quorum_problems(report: ClusterHealthReport) -> Iterator[Fin
     if others := _members_reporting_a_leader(report):
         own = report["node"]["name"]
         clock = describe_wrong_clocks(report).get(own, "")
-        action = advise_on_clock(own) if clock else ""
+        action = _advise_on_clock(own) if clock else ""
         yield build_finding(
             ProblemCode.NODE_CUT_OFF,
             own,
@@ -110,7 +117,7 @@ def find_leader_and_quorum_problems(report: ClusterHealthReport) -> Iterator[Fin
         )
         return
     lost = [name for name in quorum.lost if name in quorum.voters]
-    if texts := advise_on_empty_voters(report, lost):
+    if texts := _advise_on_empty_voters(report, lost):
         yield build_finding(
             ProblemCode.NO_MAJORITY, CLUSTER_SUBJECT, problem, is_mild=False, headline=str(quorum), **texts
         )
@@ -158,7 +165,7 @@ def check_absent_members(report: ClusterHealthReport) -> Iterator[Finding]:
         if member["state"] == "up":
             continue
         if member.get("is_empty"):
-            yield describe_empty_member(report, member["name"], quorum)
+            yield _describe_empty_member(report, member["name"], quorum)
             continue
         name, reason = member["name"], member.get("problem") or ""
         port = report.get("admin_ports", {}).get(name)
@@ -176,7 +183,7 @@ def check_absent_members(report: ClusterHealthReport) -> Iterator[Finding]:
             problem, code = "its port is open, but it does not answer", ProblemCode.MEMBER_SILENT
         elif clock := describe_wrong_clocks(report).get(name):
             problem, code = "it runs, but is cut off by its clock", ProblemCode.MEMBER_SILENT
-            texts |= {"cause": clock, "text": "", "action": advise_on_clock(name)}
+            texts |= {"cause": clock, "text": "", "action": _advise_on_clock(name)}
         elif port in _RUNNING_NODE_PORT_STATES:
             problem, code = "it runs, but is not reached at its peer-url", ProblemCode.MEMBER_SILENT
             texts["action"] = _REPAIR_NETWORK_ADVICE
@@ -378,3 +385,67 @@ def check_mixed_versions(report: ClusterHealthReport) -> Iterator[Finding]:
         yield build_finding(
             ProblemCode.VERSIONS_DIFFER, CLUSTER_SUBJECT, f"the members run different versions ({listed})"
         )
+
+
+def _describe_empty_member(report: ClusterHealthReport, name: str, quorum: RaftQuorumStatus) -> Finding:
+    """Advise the volume first. A replacement needs a leader, and a member that has never run needs neither."""
+    has_run = any(each["name"] == name and each.get("version") for each in report["cluster"])
+    mount, effect = f"mount the data volume of {name}", Effect.NONE
+    if not quorum.has_leader:
+        action = f"{mount}; if {_LOST_MAJORITY}"
+    elif has_run:
+        action = f"{mount}; if its data is lost: `kingbus member replace {format_shell_arguments(name)}`"
+    else:
+        action = f"wait: {name} is new, and joins by itself; if it does not, its own status and log say why"
+        effect = Effect.WAITS
+    problem = "runs on an empty data directory"
+    found = build_finding(ProblemCode.MEMBER_EMPTY, name, f"it {problem}", headline=f"{name} {problem}", action=action)
+    return replace(found, leaves_no_fault_tolerance=quorum.has_no_spare, effect=effect)
+
+
+def _advise_on_empty_voters(report: ClusterHealthReport, lost: list[str]) -> dict[str, str]:
+    """Return the texts of `no-majority` if any of the `lost` voters is empty, and otherwise none."""
+    empty = [each["name"] for each in build_member_table_rows(report) if each.get("is_empty") and each["name"] in lost]
+    if not empty:
+        return {}
+    action = f"mount the data volume of {', '.join(empty)}"
+    if others := [name for name in lost if name not in empty]:
+        action += f", and start {', '.join(others)} or check the network there"
+    cause = f"a node on an empty data directory does not vote: {', '.join(empty)}"
+    return {"cause": cause, "action": action, "last_resort": f"If {_LOST_MAJORITY}"}
+
+
+def describe_wrong_clocks(report: ClusterHealthReport) -> dict[str, str]:
+    """Say how wrong each clock is that makes the other members refuse its member's certificate.
+
+    Smaller differences are measured on the members' connections, which such a member lacks.
+    """
+    own, ports = report["node"]["name"], report.get("admin_ports", {})
+    far = {name: by for name, by in report.get("clock_differences", {}).items() if abs(by) >= CLOCK_CUTS_OFF_SECONDS}
+    led = [name for name in far if ports.get(name) == "led"]
+    if led and not RaftQuorumStatus(report["cluster"]).has_leader:
+        # A member that has a leader agrees with a majority, so the queried node is the odd one.
+        return {own: _describe_difference(-far[led[0]], led[0])}
+    return {name: _describe_difference(by, own) for name, by in far.items()}
+
+
+def _advise_on_clock(name: str) -> str:
+    return f"synchronize the clock of {name}'s machine"
+
+
+def check_cutting_clocks(report: ClusterHealthReport) -> Iterator[Finding]:
+    for name, text in describe_wrong_clocks(report).items():
+        yield build_finding(
+            ProblemCode.CLOCK_DIFFERS,
+            name,
+            text,
+            cause="members whose clocks are a day apart refuse each other's certificates",
+            action=_advise_on_clock(name),
+            advice=ProblemCode.CLOCK_DIFFERS.kind.advice,
+        )
+
+
+def _describe_difference(ahead: int, other: str) -> str:
+    hours = round(abs(ahead) / 3600)
+    amount = f"{hours} hours" if hours < 48 else f"{round(hours / 24)} days"
+    return f"its clock is {amount} {'ahead of' if ahead > 0 else 'behind'} that of {other}"

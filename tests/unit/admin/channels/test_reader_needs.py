@@ -5,7 +5,7 @@ import struct
 import pytest
 
 from kingbus.admin.channels.reader_needs import KnownConnector, SourceLogging, judge_source, list_known_connectors
-from kingbus.admin.users.login_watch import LoginRecord
+from kingbus.admin.users.source_logins import LoginRecord
 from kingbus.base.pb.command_pb2 import User
 from kingbus.mysql.binlog.artificial import build_event
 from kingbus.mysql.binlog.event_types import EventType

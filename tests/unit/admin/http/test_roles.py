@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 import trio
 
-from kingbus.admin.common.catch_up import NodeLaggingError
+from kingbus.admin.common.proposals import NodeLaggingError
 from kingbus.admin.http.access import AccessSettings
 from kingbus.admin.http.page.routes import load_static_files as page_files
 from kingbus.base.pb.command_pb2 import Channel, Command, LogEnd, User, UserChanges

@@ -1,6 +1,6 @@
 """Events say first that a warning has ended, and tell of commits that may have hung."""
 
-from kingbus.admin.journal.commits import CommitObserver
+from kingbus.admin.journal.observations import CommitObserver
 from kingbus.cli.events import _print_events
 from tests.support.health.reports import Captured
 

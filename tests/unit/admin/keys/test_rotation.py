@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from trio.testing import wait_all_tasks_blocked
 
 from kingbus.admin.api.errors import ConflictError, UnavailableError
-from kingbus.admin.common.catch_up import NodeLaggingError
+from kingbus.admin.common.proposals import NodeLaggingError
 from kingbus.admin.keys.client_certificates import list_client_certificates
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.keys.models import IssueCertificate, RevokeCertificate, RotateAuthority, RotateKey
@@ -169,10 +169,10 @@ async def test_member_offline_during_key_rotation_gets_the_new_key_from_the_raft
     rig.store_source("hunter2")
 
     changed = await rig.leader.rotation.rotate_key(RotateKey())
-    assert changed["waits_for"] == ["n1", "n2"]
+    assert changed.waits_for == ["n1", "n2"]
     await rig.settle(rig.leader)
     present = rig.leader.keys.secret
-    assert present.key_id == changed["key_id"] != former.key_id
+    assert present.key_id == changed.key_id != former.key_id
     assert rig.leader.keys.peer_certificate_authorities == TrustedAuthorities(secret=former, next_cluster_key=present)
     assert rig.state.source_config.password.key_id == present.key_id
     assert present.open(rig.state.source_config.password, SOURCE_PASSWORD_CIPHER_CONTEXT) == "hunter2"
@@ -222,7 +222,7 @@ async def test_member_that_cannot_write_the_new_key_file_keeps_using_the_old_key
     obstacle.rmdir()
     await rig.settle()
     assert other.keys.peer_certificate_authorities == TrustedAuthorities(secret=rig.leader.keys.secret)
-    assert ClusterKeyring.load(other.path).key_id == changed["key_id"]
+    assert ClusterKeyring.load(other.path).key_id == changed.key_id
 
 
 async def test_cluster_key_rotation_invalidates_unused_join_tokens(tmp_path: Path) -> None:
@@ -273,7 +273,7 @@ async def client_of(rotation: KeyRotationOperations, name: str) -> ConnectionTls
     key = ec.generate_private_key(ec.SECP256R1()).public_key()
     pem = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo).decode()
     issued = await rotation.issue(IssueCertificate(name=name, public_key=pem, ttl=86400))
-    made = x509.load_pem_x509_certificate(issued["certificate"].encode())
+    made = x509.load_pem_x509_certificate(issued.certificate.encode())
     return ConnectionTlsProperties(
         name=name,
         issuer="/" + made.issuer.rfc4514_string(),
@@ -308,7 +308,7 @@ async def test_key_or_ca_rotation_that_would_invalidate_client_certificates_requ
 
     async def issue(name: str) -> x509.Certificate:
         issued = await rotation.issue(IssueCertificate(name=name, public_key=pem))
-        return x509.load_pem_x509_certificate(issued["certificate"].encode())
+        return x509.load_pem_x509_certificate(issued.certificate.encode())
 
     def is_accepted(certificate: x509.Certificate) -> bool:
         lineage = rig.other.keys.client_ca_history
@@ -317,7 +317,7 @@ async def test_key_or_ca_rotation_that_would_invalidate_client_certificates_requ
         return certificate.issuer in [each.subject for each in accepted]
 
     old, app = await issue("old"), await issue("app")
-    assert (await rotation.rotate_authority(RotateAuthority()))["clients"] == ["app", "old"]
+    assert (await rotation.rotate_authority(RotateAuthority())).clients == ["app", "old"]
     await rig.settle()
     assert is_accepted(old)
     renewed = await issue("app")
@@ -328,13 +328,13 @@ async def test_key_or_ca_rotation_that_would_invalidate_client_certificates_requ
         with pytest.raises(ConflictError, match=r"certificates of clients: (old|app)$"):
             await change(type(forced)())  # type: ignore[arg-type]
         told = await change(forced)  # type: ignore[arg-type]
-        assert told["clients"] == (["app"] if change == rotation.rotate_key else [])
+        assert told.clients == (["app"] if change == rotation.rotate_key else [])
         await rig.settle()
         assert not is_accepted(old)
         assert not is_accepted(app)
-        assert is_accepted(renewed) == bool(told["clients"])
+        assert is_accepted(renewed) == bool(told.clients)
         known = list_client_certificates(rig.state.cluster_key)
-        assert [each.name for each in known] == told["clients"]
+        assert [each.name for each in known] == told.clients
 
 
 async def test_repeated_key_rotation_request_rotates_the_key_only_once(tmp_path: Path) -> None:
@@ -344,7 +344,7 @@ async def test_repeated_key_rotation_request_rotates_the_key_only_once(tmp_path:
     first = await rig.leader.rotation.rotate_key(RotateKey(key_id=asked))
     await rig.settle()
     again = await rig.leader.rotation.rotate_key(RotateKey(key_id=asked))
-    assert again == {"key_id": first["key_id"], "waits_for": [], "clients": []}
+    assert again.model_dump() == {"key_id": first.key_id, "waits_for": [], "clients": []}
 
 
 async def test_key_file_rotation_requires_the_new_key_on_every_member(tmp_path: Path) -> None:

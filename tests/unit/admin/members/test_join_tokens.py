@@ -38,7 +38,9 @@ async def create(pair: Pair, **wanted: object) -> TokenText:
 
 async def join(pair: Pair, token: TokenText, **member: object) -> tuple[int, Any]:
     """What a follower answers a node that calls it: a status, and members or a message."""
-    reception = JoinCallHandler(forward=pair.n2.operations.forward, keys=FakeKeys(pair.secret))  # type: ignore[arg-type]
+    reception = JoinCallHandler(
+        forward=pair.n2.operations.forward, keys=FakeKeys(pair.secret), audit=pair.n2.operations.audit
+    )
     asked = {"secret": token.secret.reveal(), "member": {**N4, **member}}
     answer = json.loads(await reception.handle_join_request(0, json.dumps(asked).encode()))
     body = answer["body"]
@@ -171,7 +173,9 @@ async def test_successful_and_refused_joins_are_written_to_the_audit_log(pair: P
 
 
 async def test_malformed_join_request_body_is_refused(pair: Pair) -> None:
-    reception = JoinCallHandler(forward=pair.n2.operations.forward, keys=FakeKeys(pair.secret))  # type: ignore[arg-type]
+    reception = JoinCallHandler(
+        forward=pair.n2.operations.forward, keys=FakeKeys(pair.secret), audit=pair.n2.operations.audit
+    )
     for body in (b"", b"\xff", b"[" * 100_000, b"[]", b'{"secret":""}'):
         assert json.loads(await reception.handle_join_request(0, body))["status"] == 400
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.admin.members.listed_nodes import decode_join_request, encode_join_request
+from kingbus.admin.members.join_tokens import decode_join_request, encode_join_request
 from kingbus.admin.members.models import AddMember
 from kingbus.base.security.secrets import ClusterKeyring
 from kingbus.transport.errors import CallRefusedError
@@ -30,4 +30,4 @@ def test_any_key_of_the_file_may_be_the_clusters(keys):
 def test_refusals(body, status):
     with pytest.raises(CallRefusedError) as refusal:
         decode_join_request(body, KEY.with_decrypt_only_key(OTHER))
-    assert refusal.value.http_status == status
+    assert refusal.value.status == status

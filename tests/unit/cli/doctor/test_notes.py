@@ -1,6 +1,6 @@
 """`kingbus doctor` notes the candidates whose rows were never compared."""
 
-from kingbus.admin.health.checks.rows import list_uncompared_candidates
+from kingbus.admin.health.checks.addresses import list_uncompared_candidates
 from tests.support.health.reports import Facts
 from tests.support.health.sites import guarded, instance
 
