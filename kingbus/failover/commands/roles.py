@@ -88,12 +88,14 @@ def fence(
     semi-sync acknowledgement get an error.
     """
     from kingbus.failover.rejoin import runner
+    from kingbus.failover.rejoin.options import RejoinOptions
 
     server = spell_as_recorded(server, admin, token_file, channel)
     address = str(parse_address_option("HOST:PORT", server))
     account = build_operator_account("--as", user, target_password_file, servers=[address])
+    options = RejoinOptions(address=address, account=account, channel=channel)
     with working(channel) as stack:
-        runner.fence(ClusterConnection(stack, admin, token_file), channel, account, address, print_stdout)
+        runner.fence(ClusterConnection(stack, admin, token_file), options, print_stdout)
     again = add_channel_option_to_commands(account.command("rejoin", address), channel)
     print_stdout(f"{address} takes no writes from applications; to make it a replica: {again}")
 

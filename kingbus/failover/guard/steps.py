@@ -63,21 +63,13 @@ avoids constant switching when the replica cannot reach any node.
 """
 _UPGRADE_SLACK_SECONDS: Final = 3.0
 """Covers the time from an upgrade's change of the table of events to its stop of the scheduler, and rounding."""
-_OUTCOME_TEXT_BY_GUARD_ACTION: Final = {
-    GuardAction.PROTECT: "protected by semi-sync",
-    GuardAction.OPEN: "made writable",
-    GuardAction.FENCE: "made read-only",
-    GuardAction.REJOIN: "rejoined",
-    GuardAction.MOVE: "moved to another node",
-    GuardAction.SHORTEN_TIMEOUT: "given a short timeout for silent nodes",
-}
-_TASKS: Final = {
-    GuardAction.PROTECT: Task.PROTECT,
-    GuardAction.OPEN: Task.OPEN,
-    GuardAction.FENCE: Task.FENCE,
-    GuardAction.REJOIN: Task.REJOIN,
-    GuardAction.MOVE: Task.MOVE,
-    GuardAction.SHORTEN_TIMEOUT: Task.SHORTEN_TIMEOUT,
+_TASK_AND_OUTCOME_BY_ACTION: Final = {
+    GuardAction.PROTECT: (Task.PROTECT, "protected by semi-sync"),
+    GuardAction.OPEN: (Task.OPEN, "made writable"),
+    GuardAction.FENCE: (Task.FENCE, "made read-only"),
+    GuardAction.REJOIN: (Task.REJOIN, "rejoined"),
+    GuardAction.MOVE: (Task.MOVE, "moved to another node"),
+    GuardAction.SHORTEN_TIMEOUT: (Task.SHORTEN_TIMEOUT, "given a short timeout for silent nodes"),
 }
 
 
@@ -151,13 +143,13 @@ class GuardStepExecutor:
             if isinstance(error, ServerRefusedError) and error.is_full:
                 # The database server has reached max_connections, so retry the action at the next poll.
                 return False
+            task, undone = _TASK_AND_OUTCOME_BY_ACTION.get(do, (None, "recorded"))
             if error.explain() != self._failure[1]:
-                undone = _OUTCOME_TEXT_BY_GUARD_ACTION.get(do, "recorded")
                 self.report(f"{entry.address} is not {undone}: {error.explain()}")
             # The status has its own problems for a relay that does not answer.
             is_relay_away = isinstance(error, AdminApiError) and not 400 <= error.status < 500
-            if do in _TASKS and not is_relay_away:
-                self.failures.note_failure(view, entry, _TASKS[do], error)
+            if task is not None and not is_relay_away:
+                self.failures.note_failure(view, entry, task, error)
             self._failure = attempt, error.explain()
             self._pause = min(4 * self._pause or 1.0, RETRY_SECONDS_MAX)
             self._retry_at = time.monotonic() + self._pause
@@ -175,7 +167,7 @@ class GuardStepExecutor:
         # At other times a guard holds back from work that is still needed.
         is_promoting = view["promotion"] is not None and view["promotion"]["state"] in OPEN
         if view["reach"] == "heard" and not (is_promoting or view.get("maintenance_until")):
-            done += [task for action, task in _TASKS.items() if action is not do]
+            done += [task for action, (task, _) in _TASK_AND_OUTCOME_BY_ACTION.items() if action is not do]
         self.failures.note_done(view, self.options.address, done)
 
     def _note_idle_events(self, view: GuardViewData, entry: DatabaseInstance, why: str) -> None:
@@ -308,8 +300,7 @@ class GuardStepExecutor:
                 self._note_idle_events(view, entry, note)
 
     def _make_server_read_only(self, facts: DatabaseServerFacts) -> None:
-        channel, account = self.options.channel, self.options.account
-        fence(self.member, channel, account, facts.address, self.report, identity=facts.uuid)
+        fence(self.member, replace(self.options, address=facts.address, identity=facts.uuid), self.report)
 
     def _rejoin_as_replica(self, view: GuardViewData, entry: DatabaseInstance, facts: DatabaseServerFacts) -> None:
         options = replace(self.options, identity=facts.uuid, undo_unreplicated=entry.awaits_rejoin)

@@ -51,7 +51,7 @@ from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.servers.errors import ServerError, ServerRefusedError
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.read_facts import look
-from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount
+from kingbus.mysql.servers.server import AdminServerConnection
 from kingbus.recover.undo.reports import format_row_count
 from kingbus.relay.state.choice import count_gtids_of_other_servers
 from kingbus.relay.state.instances import ROLE_REPLICA, ROLE_SEEDING, DatabaseInstance
@@ -60,20 +60,12 @@ JOURNAL_REQUEST_SECONDS_MAX: Final = 3.0
 _REPORTED_TABLES_MAX: Final = 20
 
 
-def fence(
-    member: ClusterConnection,
-    channel: str,
-    account: OperatorAccount,
-    address: str,
-    report: Callable[[str], None],
-    identity: str = "",
-) -> None:
-    """Make the server at `address` read-only. Raises KingbusError on failure, or if the server is the source."""
-    with closing(
-        OldSourceController(account.create_server_connection(address, login_seconds=3.0), report=report)
-    ) as old:
-        state = _read_state_and_verify_uuid(old.server, identity)
-        roles.check_server_is_not_source(member.api.get_binlog_syncer_status(channel=channel), state)
+def fence(member: ClusterConnection, options: RejoinOptions, report: Callable[[str], None]) -> None:
+    """Make the server read-only. Raises KingbusError on failure, or if the server is the source."""
+    server = options.account.create_server_connection(options.address, login_seconds=3.0)
+    with closing(OldSourceController(server, report=report)) as old:
+        state = _read_state_and_verify_uuid(old.server, options.identity)
+        roles.check_server_is_not_source(member.api.get_binlog_syncer_status(channel=options.channel), state)
         acquire_rejoin_lock(old.server)
         _make_read_only_persistently(old)
         for note in _stop_mariadb_scheduled_events(old.server, state):

@@ -26,7 +26,7 @@ from kingbus.mysql.servers.semi_sync import LOSSLESS_SEMI_SYNC_SETTINGS
 from kingbus.relay.state.instances import ROLE_SEEDING
 from kingbus.setup.folder.site import SNAPSHOT_USER, SetupError, Site
 from kingbus.setup.install.machine import DISABLE_COMMAND, DISABLE_NODE_COMMAND
-from kingbus.setup.prepare import relay_rules
+from kingbus.setup.prepare import settings
 from kingbus.setup.prepare.start import Start
 from kingbus.setup.prepare.topology import names_of
 from kingbus.setup.running import checks, logged_accounts, servers
@@ -439,14 +439,14 @@ def make_relay_plan(site: Site, state: SiteState) -> Plan:
     steps = plan_members(site.changes, cluster.members, moves_replicas=False)
     checks.require_new_nodes(site, cluster)
     checks.require_own_archive(cluster)
-    notes = [*cluster.faults, *relay_rules.list_notes(primary.survey)]
+    notes = [*cluster.faults, *settings.list_relay_notes(primary.survey)]
     notes += [f"{e} has left the site, so {checks.UPDATE_ADVICE}" for e in checks.list_withdrawn(site, cluster)]
     if cluster.closed_ports:
         notes.append(
             f"this machine cannot connect to {', '.join(cluster.closed_ports)}. The proxy needs the ports 3390 and 2728"
         )
     if not cluster.source:
-        relay_rules.require_source(primary.survey)
+        settings.require_source(primary.survey)
     if lacks_account := _lacks_account(site, primary.relay_account, cluster):
         _require_new_account(site, primary)
         text = f"{primary.relay_account.describe_work(site.relay.name, primary.address)}, which its replicas get too"

@@ -3,9 +3,8 @@
 | module | contains |
 |---|---|
 | `survey`, `topology` | read the servers; find the primary and check its replicas |
-| `settings` | the lines of `my.cnf` that the servers lack |
+| `settings` | the lines of `my.cnf` that the servers lack; all that a relay-only site asks of its primary |
 | `start` | checks `--start-from`, and chooses where a new relay begins, and the size of the nodes' reserve |
-| `relay_rules` | all that a relay-only site asks of its primary |
 | `server_steps` | the operator's steps that put the lines in place, with their commands |
 | `runner` | checks the servers, and writes the site's folder |
 """

@@ -24,7 +24,7 @@ from kingbus.mysql.servers.server_info import GTID_MODE
 from kingbus.setup.folder import bundle, contents, folder_files, templates
 from kingbus.setup.folder.contents import Archive
 from kingbus.setup.folder.site import CA_FILE, KEY_FILE, SITE_FILE, TARGET_CA_FILE, Kind, SetupError, Site, place_nodes
-from kingbus.setup.prepare import relay_rules, server_steps, settings, survey, topology
+from kingbus.setup.prepare import server_steps, settings, survey, topology
 from kingbus.setup.prepare.start import choose_reserve, require_start
 
 STALE_DUMP_SECONDS_MAX: Final = 10.0
@@ -110,11 +110,11 @@ def prepare_site(request: Request, account: OperatorAccount) -> Prepared:
 
 def _prepare_relay(request: Request, account: OperatorAccount, servers: Sequence[survey.Server]) -> Prepared:
     primary = topology.find_primary(servers) if len(servers) > 1 else servers[0]
-    relay_rules.require_source(primary)
-    relay_rules.require_account_changes(primary)
+    settings.require_source(primary)
+    settings.require_account_changes(primary)
     reserve = choose_reserve(primary, servers, request.reserve)
     notes = [f"{e.address} is a replica of the primary, and stays as it is" for e in servers if e is not primary]
-    notes += [*relay_rules.list_notes(primary), *_list_notes(request)]
+    notes += [*settings.list_relay_notes(primary), *_list_notes(request)]
     site = _write_site(request, account, primary, reserve, ())
     return Prepared(site=site, primary=primary, reserve=reserve, notes=notes)
 

@@ -15,7 +15,8 @@ from kingbus.mysql.binlog.gtid import abbreviate_gtid_set
 from kingbus.relay.state.instances import ROLE_FORMER_SOURCE
 from kingbus.setup.folder.bundle import NODE_CONFIG
 from kingbus.setup.folder.site import SetupError, Site
-from kingbus.setup.prepare import relay_rules, topology
+from kingbus.setup.prepare import topology
+from kingbus.setup.prepare.settings import require_account_changes
 from kingbus.setup.prepare.survey import Server
 from kingbus.setup.running import accounts
 from kingbus.setup.running.accounts import AccountState
@@ -107,7 +108,7 @@ def require_copyable_accounts(server: ServerState, primary: ServerState) -> None
 
 def require_logged_accounts(site: Site, server: ServerState) -> None:
     """Require that the primary of a relay-only site takes the relay's account, or its new password."""
-    relay_rules.require_account_changes(server.survey)
+    require_account_changes(server.survey)
     if site.login:
         return
     if _refuses_hashes(server):
