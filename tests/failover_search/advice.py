@@ -19,7 +19,7 @@ from kingbus.base.problems import Problem
 from kingbus.failover.node.obstacle_advice import list_obstacle_problems
 from kingbus.failover.node.readiness import describe_readiness
 from kingbus.failover.node.suspect_advice import Completeness, possible_row_loss_problem
-from kingbus.relay.source.monitor.demotion import build_demotion_problem, name_reopening_obstacle
+from kingbus.relay.source.monitor.monitor import build_demotion_problem, name_reopening_obstacle
 from kingbus.relay.source.monitor.safety import known_loss
 from kingbus.relay.source.status import _iter_raft_recorded_problems
 from kingbus.relay.state.failover_obstacles import END_MAINTENANCE_COMMAND, FailoverObstacle

@@ -83,7 +83,7 @@ def _applies(server: Server) -> bool:
 
 @cache
 def _polled(record: bytes, source: Server, *, asks: bool) -> bytes:
-    """Record what the receiver's poll of the source shows, as `source.keeper` does."""
+    """Record what the receiver's poll of the source shows, as `source.polling` does."""
     choice = SourceChoice.FromString(record)
     settings = mysql.semi_sync_settings(source)
     is_read_only, is_enabled = not mysql.is_writable(source), mysql.SEMI_SYNC in source.on

@@ -31,7 +31,7 @@ from kingbus.relay.replicas.proxy.source_access import (
     current_source_server,
     login_key,
 )
-from kingbus.relay.source.monitor.login_check import WRONG_PASSWORD_BACKOFF_SECONDS
+from kingbus.relay.source.monitor.address import WRONG_PASSWORD_BACKOFF_SECONDS
 from kingbus.relay.state.accounts import ANY_HOST
 from kingbus.relay.state.relay_state import RelayState
 

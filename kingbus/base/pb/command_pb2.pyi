@@ -841,7 +841,7 @@ class SourceChoice(_message.Message):
 
     @_builtins.property
     def approved(self) -> Global___ApprovedAddresses:
-        """absent: every recorded address; see state/approvals.py"""
+        """absent: every recorded address; see state/instances.py"""
 
     @_builtins.property
     def servers(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServerRecord]:

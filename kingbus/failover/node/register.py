@@ -40,7 +40,7 @@ from kingbus.failover.node.proxies.table import ProxyTable
 from kingbus.failover.node.reviews import ReviewOperations, list_leftover_problems
 from kingbus.failover.node.server_routes import ServerRoutes
 from kingbus.failover.node.suspects import PossibleRowLossOperations
-from kingbus.relay.source.monitor.demotion import name_reopening_obstacle
+from kingbus.relay.source.monitor.monitor import name_reopening_obstacle
 from kingbus.relay.source.status import ReceiverStatus
 from kingbus.relay.state import leftovers
 from kingbus.relay.state.instances import is_maintenance_in_effect, list_instances

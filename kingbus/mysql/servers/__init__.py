@@ -9,7 +9,6 @@
 | `server` | that client with the operator's login |
 | `read_facts`, `locks` | reads the facts of a server; its locks, and what its applier waits for |
 | `disk_counters` | whether a disk makes progress |
-| `stuck_commit` | whether a commit is stuck inside MariaDB's storage engine |
 | `hourly_limits` | keeps polls within the hourly limits of the relay's account |
 | `hung_polls` | keeps a poll that hangs from being repeated beside itself |
 | `facts`, `json_form` | those facts, and their form in the admin API |

@@ -30,7 +30,6 @@ from kingbus.mysql.protocol.compression import CompressionAlgorithm
 from kingbus.mysql.protocol.constants import Command
 from kingbus.mysql.protocol.errors import ProtocolError
 from kingbus.mysql.protocol.versions import parse_server_version
-from kingbus.mysql.servers import stuck_commit
 from kingbus.mysql.servers.errors import (
     ReplicationImpossibleError,
     ServerError,
@@ -260,8 +259,8 @@ class SourceConnection:
     find_login_lockout_problem = _in_thread(SourceQueries.find_login_lockout_problem)
     pulse = _in_thread(SourceQueries.poll_commit_state)
     light_pulse = _in_thread(SourceQueries.poll_lightly)
-    wait_for_running_commit = _in_thread(stuck_commit.wait_for_running_commit)
-    is_commit_waited_for = _in_thread(stuck_commit.is_commit_waited_for)
+    wait_for_running_commit = _in_thread(SourceQueries.wait_for_running_commit)
+    is_commit_waited_for = _in_thread(SourceQueries.is_commit_waited_for)
     replication = _in_thread(SourceQueries.read_replication_state)
     survey_source_settings = _in_thread(read_source_configuration_report)
     newest_binlog_end = _in_thread(SourceQueries.newest_binlog_end)

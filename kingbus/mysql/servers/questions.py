@@ -70,6 +70,7 @@ _QUERY_TIMEOUT_ERROR_CODES: Final = frozenset((3024, 3547))
 grant tables.
 """
 
+_SNAPSHOT_STATEMENT: Final = "START TRANSACTION READ ONLY, WITH CONSISTENT SNAPSHOT"
 _DUMP_LOCK_WAIT_SECONDS: Final = 2
 _IGNORABLE_KILL_OR_LOCK_ERRORS: Final = frozenset({1064, 1094, 1095, 1235, 1305})
 _MARIADB_SLAVE_CAPABILITY_GTID: Final = 4
@@ -742,8 +743,19 @@ class SourceQueries(ServerQueries):
     def ask(self, statement: str) -> list[dict[str, Any]]:
         return self._execute_and_fetch_rows(statement, pymysql.cursors.DictCursor)
 
-    def is_running_for_long(self, statement: str) -> bool:
-        return is_running_for_long(self._connection, statement)
+    def wait_for_running_commit(self) -> None:
+        """Block while a commit is stuck inside MariaDB's storage engine. A cancellation leaves the session waiting.
+
+        Such a commit holds the lock that keeps commits in order, and every SHOW STATUS then waits for it. A consistent
+        snapshot needs that lock too, and waits for no other: not for semi-sync, a table's lock, or a backup's. Neither
+        this statement nor that of `is_commit_waited_for` needs a privilege.
+        """
+        if self.run_first_accepted_statement(_SNAPSHOT_STATEMENT) is not None:
+            self.run_first_accepted_statement("ROLLBACK")
+
+    def is_commit_waited_for(self) -> bool:
+        """Tell whether a session of any node still hangs in `wait_for_running_commit`."""
+        return is_running_for_long(self._connection, _SNAPSHOT_STATEMENT)
 
     def _execute_and_fetch_rows(self, statement: str, kind: type[pymysql.cursors.Cursor]) -> list[Any]:
         # A spare connection has no active role, so it may get the answer for which other sessions wait.

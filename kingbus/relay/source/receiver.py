@@ -71,9 +71,9 @@ from kingbus.relay.source.status import (
     ReceiverStatusInputs,
     ReplicationAttemptResult,
     ReplicationSessionSnapshot,
+    compute_relay_lag_seconds,
     derive_receiver_status,
     last_idle_heartbeat_time,
-    seconds_behind,
 )
 from kingbus.relay.source.stream.pump import ReservedDiskSpaceFullError
 from kingbus.relay.state.hosting import judge_source_hosting
@@ -273,11 +273,12 @@ class BinlogReceiver:
         """The binlog range (file, start position, end position) that the source skipped after the last event it sent,
         because the relay already has those GTIDs. None if nothing was skipped.
         """
-        return self._current.skipped_binlog_range
+        return None if self._current.pump is None else self._current.pump.stream.trailing_skipped_range
 
     def seconds_behind(self) -> int | None:
         """Return the relay's replication lag behind the source in seconds, or None if replication is not running."""
-        return seconds_behind(self._outcome, self._current.get_session_snapshot(), self._host.clock())
+        session = self._current.get_session_snapshot()
+        return compute_relay_lag_seconds(session, self._host.clock()) if self._outcome.is_running else None
 
     def _is_current_source(self, server_uuid: str) -> bool:
         config = self._relay.state.source_config

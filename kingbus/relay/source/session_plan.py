@@ -4,7 +4,7 @@ import math
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.inputs.logins import choose_aws_region
@@ -25,6 +25,9 @@ from kingbus.mysql.servers.server_info import (
 )
 from kingbus.relay.state.contents import copy_protobuf_message
 from kingbus.relay.state.relay_state import RelayState
+
+if TYPE_CHECKING:
+    from kingbus.mysql.servers.connection import SourceConnection
 
 _BINLOG_FILE_NAME_PATTERN: Final = re.compile(r"[^\0/\\:]{1,500}\.\d{6,20}")
 _START_FROM_EARLIEST: Final = "earliest"
@@ -191,14 +194,7 @@ def is_start_from_now_configured(config: SourceConfig) -> bool:
     return config.start_from == _START_FROM_NOW
 
 
-class BinlogFileQueries(Protocol):
-    """The queries about the source's binlog files that `choose_start_binlog_file` needs."""
-
-    async def newest_binlog_end(self) -> tuple[str, int]: ...
-    async def is_oldest_binlog_empty(self) -> bool: ...
-
-
-async def choose_start_binlog_file(config: SourceConfig, source: BinlogFileQueries) -> str | None:
+async def choose_start_binlog_file(config: SourceConfig, source: SourceConnection) -> str | None:
     """Choose the source's binlog file at which a new relay starts to replicate. Return a file name, "" for the oldest
     file, or None to start by GTID set.
 

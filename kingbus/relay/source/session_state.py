@@ -111,13 +111,6 @@ class SessionState:
     def acknowledger(self) -> SemiSyncAckSender | None:
         return None if self.pump is None else self.pump.acknowledger
 
-    @property
-    def skipped_binlog_range(self) -> tuple[str, int, int] | None:
-        """The binlog range (file, start position, end position) that the source skipped after the last event it sent,
-        because the relay already has those GTIDs. None if nothing was skipped.
-        """
-        return None if self.pump is None else self.pump.stream.trailing_skipped_range
-
     def get_session_snapshot(self) -> ReplicationSessionSnapshot:
         """Return a snapshot of the current replication session, including its latest polls and the progress of its
         dump.

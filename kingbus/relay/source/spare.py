@@ -33,7 +33,7 @@ from kingbus.mysql.servers.server_info import StandbyConnectionAccount
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.inquiry import SourceExaminer
 from kingbus.relay.source.choice.logins import SourceLoginParameters
-from kingbus.relay.source.monitor.login_check import LoginRetryState
+from kingbus.relay.source.monitor.address import LoginRetryState
 from kingbus.relay.source.monitor.restarts import ServerProcessIdentity, SourceRestartDetector
 from kingbus.relay.state.promotion import PROMOTION_SOURCE_SWITCHED
 

@@ -252,7 +252,7 @@ def derive_receiver_status(
         commits_are_safe=is_safe,
         hung_commits=session.hung_commits,
         unacknowledged_commits=session.unacknowledged_commits,
-        seconds_behind_source=seconds_behind(outcome, session, around.now),
+        seconds_behind_source=compute_relay_lag_seconds(session, around.now) if is_running else None,
         semi_sync_active=acknowledged is not None and acknowledged.source_waits_for_acks,
         acknowledged_position=("", 0) if acknowledged is None else (acknowledged.file, acknowledged.position),
         received_until_source_time=None if quiet is None else quiet + session.clock_difference,
@@ -272,11 +272,6 @@ def last_idle_heartbeat_time(
     if not outcome.is_running or dump is None or dump.seconds_since_idle_heartbeat is None:
         return None
     return now - dump.seconds_since_idle_heartbeat
-
-
-def seconds_behind(outcome: ReplicationAttemptResult, session: ReplicationSessionSnapshot, now: float) -> int | None:
-    """Return the relay's replication lag behind the source in seconds, or None if replication is not running."""
-    return compute_relay_lag_seconds(session, now) if outcome.is_running else None
 
 
 def compute_relay_lag_seconds(session: ReplicationSessionSnapshot, now: float) -> int | None:

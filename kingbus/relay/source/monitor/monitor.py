@@ -1,8 +1,8 @@
 """Polls the source and the other known database servers in parallel with replication.
 
 This lets the relay switch to a newly promoted server while its source hangs or is read-only, and notice a former source
-that keeps committing. This module derives the source's health from the polls, and sets the polling intervals. The
-module `decision` decides whether to switch.
+that keeps committing. This module derives the source's health from the polls, builds the problem of a source that has
+become read-only or a replica, and sets the polling intervals. The module `decision` decides whether to switch.
 """
 
 import time
@@ -17,7 +17,7 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import ReceiverSession, SourceChoice, SourceConfig
 from kingbus.base.problems import Effect, Problem, ProblemCode
 from kingbus.base.tasks import BroadcastNotification
-from kingbus.base.texts import format_promotion_command, format_source_rejoin_command
+from kingbus.base.texts import add_channel_option_to_commands, format_promotion_command, format_source_rejoin_command
 from kingbus.mysql.servers.errors import SourceRefusedError
 from kingbus.mysql.servers.group import candidate_source_addresses, list_stored_group_members
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE, SourceInfo, replica_keyword
@@ -35,15 +35,24 @@ from kingbus.relay.source.choice.rules.case import (
     wants_replica_as_source,
 )
 from kingbus.relay.source.monitor.address import ServerAddressPollState, needs_close_polls
-from kingbus.relay.source.monitor.demotion import build_demotion_problem
 from kingbus.relay.state.choice import REASON_FAILOVER
+from kingbus.relay.state.failover_obstacles import END_MAINTENANCE_COMMAND, FailoverObstacle, FailoverObstacleKind
 from kingbus.relay.state.hosting import judge_source_hosting
+from kingbus.relay.state.instances import is_maintenance_in_effect
 from kingbus.relay.state.promotion import get_unfinished_promotion
+from kingbus.relay.state.suspects import describe_data_loss_risk
 
 _log = log.get_logger("receiver")
 
 UNANSWERED_CONNECT_ATTEMPTS_MAX: Final = 3
 """The number of unanswered connection attempts in a row after which the source counts as lost."""
+
+_OPEN_BY_HAND: Final = "at the source: `SET GLOBAL read_only = OFF`"
+_AWAIT_SUCCESSOR: Final = (
+    "If a new server is taking over this address, as in a blue/green switch, wait: the relay follows the address. "
+    "If the new primary has another address: `kingbus source failover --to HOST:PORT`. "
+    "Leave this server read-only, unless you know that no other has replaced it"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -464,3 +473,55 @@ def build_divergence_problem(address: str, decision: SourceDecision) -> Problem:
     """
     text = decision.format_text_with_address(address)
     return Problem(code=decision.problem, subject=address, text=text, action=decision.advice, effect=decision.effect)
+
+
+def build_demotion_problem(
+    choice: SourceChoice,
+    now: float,
+    *,
+    is_replica: bool = False,
+    is_loop: bool = False,
+    may_be_retired: bool = False,
+) -> Problem:
+    """Say how the source becomes the primary again. With `is_loop`, it replicates from the relay.
+
+    With `may_be_retired`, another server may be taking over its address, so the advice does not make it writable.
+    """
+    state = "a replica of the relay" if is_loop else "read-only"
+    found = Problem(
+        code=ProblemCode.DEMOTED, subject=choice.address, text=f"the source {choice.address} is {state} now"
+    )
+    if may_be_retired and not choice.is_guarded:
+        return replace(found, action=_AWAIT_SUCCESSOR)
+    if is_replica:
+        promote = f"`{format_promotion_command(choice.address)}`"
+        return replace(found, action=_advise_choice(promote))
+    if describe_data_loss_risk(choice, choice.server_uuid):
+        action = "it may have lost rows, so do not make it writable: see `kingbus doctor`"
+        return replace(found, action=action, effect=Effect.NONE)
+    if not choice.is_guarded:
+        return replace(found, action=_advise_choice(_OPEN_BY_HAND))
+    # Unlike SET read_only = OFF, a guard enables semi-sync before it allows writes.
+    step = "wait for a guard to make it writable"
+    if is_maintenance_in_effect(choice, now):
+        step = f"run `{END_MAINTENANCE_COMMAND}` and {step}"
+    return replace(found, action=_advise_reopening(step), awaits_guard=True)
+
+
+def name_reopening_obstacle(found: Problem, obstacle: FailoverObstacle | None, channel: str = "") -> Problem:
+    """Replace the advice to wait for a guard with what keeps the guard from its work."""
+    if not found.awaits_guard or obstacle is None or obstacle.kind is not FailoverObstacleKind.NOT_REOPENED:
+        return found
+    step = f"mend this, and a guard makes it writable: {obstacle.cause}"
+    return replace(found, action=add_channel_option_to_commands(_advise_reopening(step), channel), awaits_guard=False)
+
+
+def _advise_reopening(step: str) -> str:
+    return f"If only a restart has made it read-only, {step}. {_advise_choice(_OPEN_BY_HAND)}"
+
+
+def _advise_choice(way_back: str) -> str:
+    return (
+        "If another server has been promoted: `kingbus source failover --to HOST:PORT`. "
+        f"Otherwise make this one the primary again, {way_back}"
+    )

@@ -22,7 +22,7 @@ from kingbus.failover.node.obstacle_advice import list_obstacle_problems
 from kingbus.failover.node.readiness import combine_reports, describe_readiness
 from kingbus.failover.node.suspect_advice import Completeness, possible_row_loss_problem
 from kingbus.relay.source.choice.ranking import PromotionAssessment
-from kingbus.relay.source.monitor.demotion import build_demotion_problem, name_reopening_obstacle
+from kingbus.relay.source.monitor.monitor import build_demotion_problem, name_reopening_obstacle
 from kingbus.relay.source.monitor.safety import explain_no_automatic_failover
 from kingbus.relay.source.reach.contact import SourceContact
 from kingbus.relay.state import failover_obstacles as obstacles

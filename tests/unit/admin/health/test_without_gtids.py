@@ -11,7 +11,7 @@ from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT
 from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.failover.node.readiness import combine_reports
 from kingbus.mysql.protocol.providers import identify_provider
-from kingbus.relay.source.monitor.demotion import build_demotion_problem
+from kingbus.relay.source.monitor.monitor import build_demotion_problem
 from kingbus.relay.source.reach.contact import SourceContact
 from kingbus.relay.state.failover_obstacles import NO_GTIDS_OBSTACLE
 from tests.support.health.reports import Facts

@@ -6,7 +6,7 @@ import trio
 from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.failover.node.models import GuardReport
 from kingbus.failover.node.readiness import combine_reports, explain_silence
-from kingbus.relay.source.monitor.demotion import build_demotion_problem, name_reopening_obstacle
+from kingbus.relay.source.monitor.monitor import build_demotion_problem, name_reopening_obstacle
 from kingbus.relay.source.reach.contact import SourceContact
 from kingbus.relay.source.reach.outages import LEADERLESS_OUTAGE_SECONDS, LeaderlessPeriodTracker
 from kingbus.relay.state.failover_obstacles import (

@@ -3,7 +3,7 @@
 import pytest
 
 from kingbus.mysql.servers.errors import SourceLoginError, SourcePrivilegeError, SourceRefusedError
-from kingbus.relay.source.monitor.login_check import WRONG_PASSWORD_BACKOFF_SECONDS, LoginRetryState
+from kingbus.relay.source.monitor.address import WRONG_PASSWORD_BACKOFF_SECONDS, LoginRetryState
 
 
 @pytest.mark.parametrize(
