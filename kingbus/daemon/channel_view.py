@@ -10,7 +10,7 @@ from kingbus.daemon.channels import ChannelManager
 from kingbus.daemon.config.credentials import Credentials
 from kingbus.relay.replicas.attempts import ReplicaAttachAttempt
 from kingbus.relay.replicas.server.binlog_server import BinlogServer
-from kingbus.relay.retention.departures import ReplicaDisconnect
+from kingbus.relay.retention.replica_needs import ReplicaDisconnect
 
 
 class AllChannelsView:

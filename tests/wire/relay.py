@@ -23,7 +23,6 @@ from kingbus.relay.replicas.dump.request import DumpProgress, DumpRequest
 from kingbus.relay.replicas.server.binlog_server import BinlogServer
 from kingbus.relay.replicas.server.served_properties import ClientVisibleProperties
 from kingbus.relay.replicas.wire.streams import ReplicaStreamWriter
-from kingbus.relay.source.status import ReceiverStatus
 from kingbus.relay.state.command import encode_command
 from tests.support.events import frame
 from tests.support.relay_node import RelayNode
@@ -40,14 +39,6 @@ USERS = tuple(
     for name in ("repl", "kb")
 )
 """Who logs in, in all captures."""
-
-
-async def _stopped() -> ReceiverStatus:
-    return ReceiverStatus(status="stopped")
-
-
-async def _no_purge(*, to: str, before: float | None) -> None:
-    raise AssertionError((to, before))
 
 
 class WireRelay:
@@ -81,10 +72,8 @@ class WireRelay:
         self.properties = ClientVisibleProperties(
             cluster_id=1,
             relay=self.node.relay,
-            receiver=_stopped,
             listening=lambda: self.server.address,
             hostname="relay-1",
-            purge=_no_purge,
             administration=MemoryAdministration(),
             until_purge=lambda _index: 1 << 30,
         )

@@ -10,8 +10,7 @@ import trio
 
 from kingbus.admin.users.table_rules import TableSurvey, find_replica_risk, judge_patterns, list_outward_cascades
 from kingbus.base.errors import KingbusError
-from kingbus.base.inputs.name_patterns import WildcardNamePattern
-from kingbus.base.inputs.table_patterns import TablePatterns
+from kingbus.base.inputs.table_patterns import TablePatterns, WildcardNamePattern
 from kingbus.base.pb.command_pb2 import User
 from kingbus.base.texts import format_shell_arguments
 from kingbus.mysql.protocol.errors import MySQLError, fatal_dump_error, source_unavailable_error

@@ -4,7 +4,7 @@
 |---|---|
 | `values` | numbers, booleans, choices and lists |
 | `units`, `addresses` | durations and sizes; hosts and URLs |
-| `table_patterns`, `name_patterns` | lists of tables and databases, and their wildcards |
+| `table_patterns` | lists of tables and databases, and their wildcards |
 | `archive_locations` | where an archive is, and what its kind of store needs |
 | `times` | points in time |
 | `places` | a file and a position in a binary log |

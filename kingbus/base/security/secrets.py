@@ -7,11 +7,22 @@ the associated data, so an encrypted password cannot be reused for another purpo
 The key is never in the Raft log in plain form. A `ClusterKey` log entry holds the key's id and a known text encrypted
 with the key, so that a node with a wrong key finds out at startup and not at a failover. When the key is replaced, that
 entry may hold the new key, encrypted with the old key.
+
+A file with a key or with stored logins must have permissions that are strict enough. Normally only the owner
+may have access. Containers need two exceptions for the file's group, and there is no exception for all other users:
+
+* A file of root may be readable by its group, because that is how a secret is handed to a process
+  that does not run as root.
+* Kubernetes gives every file of a volume to the pod's `fsGroup`, and lets that group read and
+  write. It may do so at every start of the pod, so `chmod` does not help for long. It also gives
+  the directories to that group and sets their setgid bit, by which such a volume is recognized.
 """
 
 import hashlib
 import os
 import secrets as random_source
+import stat
+from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
@@ -20,11 +31,12 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.files import replace_file_atomically
 from kingbus.base.inputs.logins import PASSWORD_TOO_LONG_MESSAGE, is_password_too_long
 from kingbus.base.inputs.text_files import TextFileError, read_normalized_text_file
-from kingbus.base.security.file_permissions import is_private_file, make_private_hint
+from kingbus.base.texts import quote_shell_word
 
 # Import protobuf and cryptography only when needed, because they load slowly and `Secret` needs neither.
 if TYPE_CHECKING:
     from kingbus.base.pb import command_pb2
+
 
 CLUSTER_KEY_BYTES = 32
 KEYS_PER_FILE_MAX = 50
@@ -42,6 +54,8 @@ FORWARDING_PASSWORD_CIPHER_CONTEXT = "queries-password"
 _KEY_CHECK_CIPHER_CONTEXT = "cluster-key-check"
 _NEXT_KEY_CIPHER_CONTEXT = "cluster-key"
 _KEY_CHECK_PLAINTEXT = "kingbus cluster key"
+
+_ROOT = 0
 
 
 class SecretError(KingbusError):
@@ -328,3 +342,47 @@ def _unreadable_file_message(path: Path, error: Exception) -> str:
     if os.path.lexists(Path(*path.parts[: 2 if path.is_absolute() else 1])):
         return f"{path}: {reason}"
     return f"{reason}: give the name of a file (the value is not shown, as it may be the secret)"
+
+
+def is_private_file(path: Path) -> bool:
+    """Return whether a file is private enough for this process to use it. Raises OSError."""
+    file = path.stat()
+    return has_private_permissions(
+        mode=file.st_mode,
+        owner=file.st_uid,
+        reader=os.geteuid(),
+        is_in_pod_volume=is_in_pod_volume(
+            group=file.st_gid,
+            directory=path.resolve().parent.stat(),
+            reader=os.geteuid(),
+            reader_groups={os.getegid(), *os.getgroups()},
+        ),
+    )
+
+
+def has_private_permissions(*, mode: int, owner: int, reader: int, is_in_pod_volume: bool = False) -> bool:
+    """Return whether a file with this mode and owner is private enough for the user `reader`."""
+    allowed = 0
+    if is_in_pod_volume:
+        allowed = stat.S_IRGRP | stat.S_IWGRP
+    elif owner == _ROOT and reader != _ROOT:
+        allowed = stat.S_IRGRP
+    return not mode & (stat.S_IRWXG | stat.S_IRWXO) & ~allowed
+
+
+def is_in_pod_volume(*, group: int, directory: os.stat_result, reader: int, reader_groups: Collection[int]) -> bool:
+    """Return whether a file of `group` in `directory` looks as Kubernetes' `fsGroup` leaves it.
+
+    Every process of the pod is a member of that group. Root need not be one, so that an administrator can examine the
+    volume from elsewhere.
+    """
+    is_group_directory = bool(directory.st_mode & stat.S_ISGID) and directory.st_gid == group
+    return is_group_directory and (reader == _ROOT or group in reader_groups)
+
+
+def make_private_hint(path: Path) -> str:
+    """Return the advice on how to make a file private."""
+    # Kubernetes mounts a Secret read-only, as links into a directory whose name begins with "..".
+    if path.resolve().parent.name.startswith(".."):
+        return "set `defaultMode: 0440` for the Secret's volume, and `fsGroup` for the pod"
+    return f"chmod 600 {quote_shell_word(path)}"

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Self
 from urllib.parse import urlsplit
 
 from kingbus.base.files import replace_file_atomically
-from kingbus.base.security.file_permissions import is_private_file, make_private_hint
+from kingbus.base.security.secrets import is_private_file, make_private_hint
 from kingbus.cli.common.outcomes import UsageError
 
 if TYPE_CHECKING:

@@ -3,6 +3,5 @@
 * Counting rows for searches: `row_counts`.
 * Displaying values (`binlog events --rows`): `decoded_rows` and `row_values`.
 * Converting values to exact SQL literals (`recover undo`): `exact_rows`, which uses `definitions`,
-  `agreement`, `literals`, `json_literals`, `column_map`, `comparisons`, `sessions`
-  and `errors`.
+  `agreement`, `literals`, `json_literals`, `sessions` and `errors`.
 """

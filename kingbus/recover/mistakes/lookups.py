@@ -16,8 +16,8 @@ from hashlib import sha224
 from typing import Any, Final, NamedTuple
 
 from kingbus.base.texts import escape_and_truncate, quote_sql_identifier
-from kingbus.mysql.rows.comparisons import ExactlyComparableColumn
 from kingbus.mysql.rows.exact_rows import UNLOGGED_COLUMN_LITERAL, SqlLiteralRowImage
+from kingbus.mysql.rows.literals import ExactlyComparableColumn
 from kingbus.mysql.rows.sessions import NULL
 from kingbus.mysql.servers.foreign_keys import ForeignKey
 from kingbus.mysql.statements.statement import QualifiedTableName

@@ -12,7 +12,7 @@ from itertools import chain
 from typing import Final
 
 from kingbus.base.errors import KingbusError
-from kingbus.mysql.rows.column_map import UnknownOldColumnDefinition, UnloggedColumnAttribute
+from kingbus.mysql.rows.agreement import UnknownOldColumnDefinition, UnloggedColumnAttribute
 from kingbus.mysql.rows.errors import TableAlteredError
 from kingbus.mysql.rows.sessions import NULL
 from kingbus.mysql.statements.alterations import analyze_ddl_effects

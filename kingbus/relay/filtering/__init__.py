@@ -2,13 +2,11 @@
 
 | module | contains |
 |---|---|
-| `stream` | the filter of one dump: stored packets in, packets out |
-| `steps` | the output and the requests that a filter yields |
+| `stream` | the filter of one dump: stored packets in, packets and requests out |
 | `kinds`, `event_filter` | the rules, for one event after another |
 | `row_runs` | the same rules for many row transactions at once |
 | `statements` | what is sent of a logged statement |
 | `changelog_tables` | gh-ost's table of heartbeats, which replicas get with their tables |
 | `refusals` | the error for a transaction that cannot be filtered |
-| `open_transaction` | the BEGIN and the table maps that a reader needs if it resumes inside a transaction |
-| `packet_buffer` | packets, checksums and positions of what is sent |
+| `packet_buffer` | packets, checksums and positions of what is sent, and resuming inside a transaction |
 """

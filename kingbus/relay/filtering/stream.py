@@ -7,9 +7,13 @@ one window of its events, so a filter that waits for its replica takes little me
 
 The row events that MariaDB writes with `log_bin_compress` are unpacked, because most connectors skip them without an
 error.
+
+The filter yields its output to its caller, and requests for work that pure code cannot do.
 """
 
 from collections.abc import Generator, Iterator
+from dataclasses import dataclass
+from enum import Enum
 from struct import Struct
 from typing import Final
 
@@ -32,19 +36,15 @@ from kingbus.relay.filtering.event_filter import EventFilter, TriggerHistoryNeed
 from kingbus.relay.filtering.packet_buffer import (
     OUTPUT_CHUNK_BYTES,
     FilteredPacketBuffer,
+    FilteredPackets,
+    LargeEventPart,
+    LengthenedTransactionMarker,
     SharedPositionError,
     UnfilterableTransactionError,
     UnpackedPositions,
 )
 from kingbus.relay.filtering.row_runs import PACKET_EVENT_OFFSET, BulkRowFilter
-from kingbus.relay.filtering.steps import (
-    FilterStep,
-    FilterYieldPoint,
-    ReadRequest,
-    UnpackRequest,
-    ViewAndTriggerLookupRequest,
-    XaTransactionLookupRequest,
-)
+from kingbus.relay.filtering.statements import StatementFilter
 
 BULK_FILTER_EVENTS_MIN: Final = 40
 """The fewest consecutive binlog events for which the numpy-based bulk filter is used. Fewer events are filtered faster
@@ -82,6 +82,79 @@ _ROWS_BYTES_MAX: Final = 1 << 30
 PLAIN_TYPE_BY_COMPRESSED: Final = {
     number: EventType[EventType(number).name.replace("_COMPRESSED", "")] for number in COMPRESSED_ROW_EVENT_TYPES
 }
+
+
+class FilterYieldPoint(Enum):
+    """A marker that the table filter's generator yields between packets, to ask its async caller to let other tasks
+    run. The value says whether the filter's next step may be slow.
+    """
+
+    SHORT = "the next step is short"
+    LONG = "the next step may take long"
+
+
+@dataclass(frozen=True, slots=True)
+class XaTransactionLookupRequest:
+    """The table filter's request to find out whether the earlier XA transaction `xid` was sent as an ordinary empty
+    transaction. If so, its XA COMMIT must be replaced too.
+
+    The caller searches the binlog before `position`, and stores the answer in
+    `TableFilteredBinlogStream.emptied_xa_transactions`.
+    """
+
+    xid: bytes
+    position: int
+
+
+@dataclass(frozen=True, slots=True)
+class ViewAndTriggerLookupRequest:
+    """The table filter's request to find the views and triggers that were created in the binlog before `position`. The
+    caller stores them in `mysql.statements.side_effects`.
+    """
+
+    statement_filter: StatementFilter
+    position: int
+
+
+@dataclass(slots=True)
+class ReadRequest:
+    """The table filter's request for the bytes of `excerpt`, as far as its source has them. The caller sets `answer`.
+
+    With `is_statement`, they are a large statement, which the filter examines and drops in its next step.
+    """
+
+    excerpt: Excerpt
+    is_statement: bool = False
+    answer: BytesLike | MalformedEventError = b""
+
+    def take_answer(self) -> BytesLike:
+        """Return the bytes or raise the error, and forget them."""
+        answer, self.answer = self.answer, b""
+        if isinstance(answer, MalformedEventError):
+            raise answer
+        return answer
+
+
+@dataclass(slots=True)
+class UnpackRequest:
+    """The table filter's request for the events inside the large `transaction` at `position`. The caller sets
+    `events`.
+    """
+
+    position: int
+    transaction: CompressedTransaction
+    events: ByteSource | None = None
+
+
+FilterOutputItem = (
+    FilteredPackets
+    | LargeEventPart
+    | LengthenedTransactionMarker
+    | FilterYieldPoint
+    | XaTransactionLookupRequest
+    | ViewAndTriggerLookupRequest
+)
+FilterStep = FilterOutputItem | ReadRequest | UnpackRequest
 
 
 class TableFilteredBinlogStream:

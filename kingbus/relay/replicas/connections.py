@@ -2,8 +2,9 @@
 run on them.
 
 The module assigns thread ids, implements KILL, and supplies the data for status pages. As in MySQL's
-kill_zombie_dump_threads, a replica's new dump ends its older dump. That goes by server UUID or, without one, by
-server id. `recognition` says who the replica is for the sake of its files.
+kill_zombie_dump_threads, a replica's new dump ends its older dump. That goes by server UUID or, without one, by server
+id. `recognize_reader` says who a reader is from one connection to the next, for the sake of its files. The readers, and
+what each of them sends, are listed in docs/clients.md.
 """
 
 import math
@@ -11,24 +12,27 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from typing import TypeAlias
+from typing import Final, TypeAlias
+from uuid import UUID
 
 import trio
 
 from kingbus.base.net.sockets import name_client
 from kingbus.base.security.requirement import NO_TLS_CONNECTION, ConnectionTlsProperties
 from kingbus.base.texts import escape_and_truncate
+from kingbus.mysql.binlog.mariadb_gtid import MYSQL
 from kingbus.mysql.protocol.commands import RegisterReplicaCommand
 from kingbus.mysql.protocol.errors import MySQLError, kill_denied_error, unknown_thread_error
 from kingbus.mysql.protocol.programs import ClientProgram
+from kingbus.mysql.servers.identity import derive_server_identity
 from kingbus.relay.accounts.users import OPERATE, RelayUserAccount, has_any_right
 from kingbus.relay.log.log_end import BinlogStopPosition
 from kingbus.relay.replicas.dump.request import DumpProgress, DumpRequest
-from kingbus.relay.replicas.recognition import may_be_snapshot_dump, recognize_reader
 from kingbus.relay.replicas.replica_acks import SemiSyncAckParser
-from kingbus.relay.retention.connectors import AttachedConnector, Connector
-from kingbus.relay.retention.departures import ReplicaDisconnect, classify_replica_refusal
+from kingbus.relay.retention.connectors import RANDOM_SERVER_ID_MIN, AttachedConnector, Connector
+from kingbus.relay.retention.replica_needs import ReplicaDisconnect, classify_replica_refusal
 from kingbus.relay.sql.session import ProcessRow, RegisteredReplica, ServerProperties, Session
+from kingbus.relay.state.retention import ConnectorDump
 
 PROCESSLIST_INFO_CHARACTERS_MAX = 1024
 """The maximum number of characters of a statement that SHOW PROCESSLIST displays in its Info column."""
@@ -51,6 +55,14 @@ _LagAndPurgeMarginBytes: TypeAlias = tuple[int | None, int | None]
 """Two byte counts for a binlog file, each None if unknown: the bytes from the file's start to the newest readable
 event, and the bytes that the relay can still receive before it purges the file.
 """
+
+SNAPSHOT_DUMP_SECONDS_MAX: Final = 10.0
+"""Flink CDC's parallel readers use their server ids for short dumps during the snapshot, and never again."""
+
+_SERVER_UUID_VERSION: Final = 1
+_RELAY_UUID_VERSION: Final = 5
+_GENERATED_UUID_VERSIONS: Final = frozenset({1, 4, 6, 7})
+"""The versions that are made of the time or of random bits. A connector may have a new one at every connection."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -638,3 +650,53 @@ def _lag_bytes(bytes_from_file: int | None, position: int) -> int | None:
     file, and `bytes_from_file` is the distance from that file's start to the newest event.
     """
     return None if bytes_from_file is None else max(0, bytes_from_file - position)
+
+
+def recognize_reader(
+    request: DumpRequest, *, user: str, program: ClientProgram, registered_host: str | None, dump_id: int
+) -> Connector | str:
+    """Return a connector, or the name of a server or relay, or "" for a client for which no files are kept.
+
+    `registered_host` is None if the client has not sent COM_REGISTER_SLAVE.
+    """
+    uuid, by_id = request.replica_uuid, f"server id {request.server_id}"
+    version = _uuid_version(uuid)
+    if request.end is not None or not request.server_id:
+        return ""
+    if request.is_server:
+        return derive_server_identity(uuid, request.server_id)
+    is_relay = program is ClientProgram.KINGBUS or version == _RELAY_UUID_VERSION
+    may_be_server = program is ClientProgram.UNNAMED and version == _SERVER_UUID_VERSION
+    if is_relay or may_be_server:
+        # These stop at the end of the log only to check something.
+        return "" if request.non_blocking else uuid or by_id
+    if program is ClientProgram.MYSQLBINLOG and request.non_blocking:
+        return ""
+    if uuid and version not in _GENERATED_UUID_VERSIONS:
+        name = uuid
+    elif request.non_blocking and registered_host and request.server_id >= RANDOM_SERVER_ID_MIN:
+        name = f"{user} at {registered_host}"
+    else:
+        name = f"{by_id} of {user}" if user else by_id
+    dump = ConnectorDump(
+        id=dump_id,
+        user=user,
+        uuid="" if uuid == name else uuid,
+        is_polling=request.non_blocking,
+        is_by_position=request.kind == "position",
+        needs_rows=program is not ClientProgram.MYSQLBINLOG,
+    )
+    return Connector(dump=dump, first_name=name, released_name=uuid or by_id, name=name)
+
+
+def may_be_snapshot_dump(request: DumpRequest, *, program: ClientProgram, flavor: str, seconds: float) -> bool:
+    """Return whether a dump that has lasted `seconds` looks like one of Flink CDC's snapshot."""
+    is_like_flink = flavor == MYSQL and program is ClientProgram.UNNAMED and not request.replica_uuid
+    return is_like_flink and seconds < SNAPSHOT_DUMP_SECONDS_MAX
+
+
+def _uuid_version(text: str) -> int | None:
+    try:
+        return UUID(text).version
+    except ValueError:
+        return None

@@ -6,5 +6,5 @@
 | `replica_tracker` | the exchange of replica positions between nodes |
 | `connectors` | which remembered connector a dump belongs to |
 | `protocols` | what this package needs from a channel |
-| `replica_needs`, `departures` | each replica's last known binlog file, and why it disconnected |
+| `replica_needs` | each replica's last known binlog file, and why it disconnected |
 """

@@ -8,6 +8,7 @@ decisions/0020-keeping-the-reserve.md.
 import math
 from bisect import bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 import trio
@@ -84,6 +85,7 @@ class ReplicaAllowance:
             self.spent, self._slowest = 0.0, ()
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class Backpressure:
     """Closes the receivers' gates, and tells the purger what to keep meanwhile.
 
@@ -93,22 +95,14 @@ class Backpressure:
     while it waits for the archive, and returns why that takes no files, or "".
     """
 
-    def __init__(
-        self,
-        *,
-        channels: Callable[[], Iterable[PurgeableChannel]],
-        needs: Callable[[], Iterable[OldestBinlogNeededByReplica]],
-        first_to_keep: Callable[[float], int],
-        cut_position: Callable[[PurgeableChannel], int],
-        began_waiting: Callable[[], None] = lambda: None,
-        urge_archive: Callable[[], str] = str,
-    ) -> None:
-        self._channels = channels
-        self._needs = needs
-        self._first_to_keep = first_to_keep
-        self._cut_position = cut_position
-        self._began_waiting = began_waiting
-        self._urge_archive = urge_archive
+    channels: Callable[[], Iterable[PurgeableChannel]]
+    needs: Callable[[], Iterable[OldestBinlogNeededByReplica]]
+    first_to_keep: Callable[[float], int]
+    cut_position: Callable[[PurgeableChannel], int]
+    began_waiting: Callable[[], None]
+    urge_archive: Callable[[], str]
+
+    def __post_init__(self) -> None:
         self._watch = ReaderWatch(self._is_purged)
         self._reports: dict[int, tuple[float, list[Reader]]] = {}
         self._given_up: dict[str, str] = {}
@@ -129,13 +123,13 @@ class Backpressure:
         self._watch, self._began_at = ReaderWatch(self._is_purged), None
         self.allowance = ReplicaAllowance(self.allowance.spent)
         self._reports.clear()
-        self._set_gates({each.number: each for each in self._channels()}, [])
+        self._set_gates({each.number: each for each in self.channels()}, [])
 
     def report(self) -> list[Reader]:
         """Return this member's readers, for the leader."""
         found = [
             (row.first_index, reader)
-            for each in self._channels()
+            for each in self.channels()
             for reader in each.readers()
             if (row := each.state.file(reader.file)) is not None
         ]
@@ -169,7 +163,7 @@ class Backpressure:
         self._reviewed_at = now = trio.current_time()
         if self._began_at is None:
             self._began_at = now
-        channels = {each.number: each for each in self._channels()}
+        channels = {each.number: each for each in self.channels()}
         may_pause = any(each.gate.facts().may_pause for each in channels.values())
         endangered = self._find_endangered(channels, now) if may_pause else []
         self.allowance.record(
@@ -213,13 +207,13 @@ class Backpressure:
 
     def _find_endangered(self, channels: Mapping[int, PurgeableChannel], now: float) -> list[Reader]:
         has_semi_sync = any(each.gate.facts().has_semi_sync for each in channels.values())
-        first = self._first_to_keep(HEADROOM if has_semi_sync or len(channels) > 1 else 0.0)
+        first = self.first_to_keep(HEADROOM if has_semi_sync or len(channels) > 1 else 0.0)
         states = {number: each.state for number, each in channels.items() if each.state.files}
         is_due = any(state.files[0].first_index < first for state in states.values())
         if not is_due and now - self._observed_at < OBSERVE_SECONDS:
             return []
         self._observed_at = now
-        cuts = {number: self._cut_position(channels[number]) for number in states}
+        cuts = {number: self.cut_position(channels[number]) for number in states}
         behind, caught_up, endangered = [], [], []
         for reader in self._list_readers(channels, now):
             state = states.get(reader.channel)
@@ -251,7 +245,7 @@ class Backpressure:
     def _iter_remembered_replicas(self, channels: Mapping[int, PurgeableChannel], now: float) -> Iterator[Reader]:
         """Yield the replicas that may be attaching again, or whose member has not reported yet."""
         is_new_leader = self._began_at is not None and now - self._began_at < START_SECONDS
-        for need in self._needs():
+        for need in self.needs():
             if need.replica == ARCHIVER_PSEUDO_REPLICA_NAME or need.dump_refusal_reason:
                 continue
             if need.channel in channels and (is_new_leader or need.seen_seconds_ago < START_SECONDS):
@@ -265,7 +259,7 @@ class Backpressure:
             return
         if not self.is_waiting:
             self._first_paces.clear()
-            self._began_waiting()
+            self.began_waiting()
         with_readers = {each.channel for each in awaited}
         archiver = next((each for each in awaited if each.is_archiver), None)
         keeps_unarchived = archiver is not None and all(each.gate.facts().may_pause for each in channels.values())
@@ -299,11 +293,11 @@ class Backpressure:
         return pace.lag_seconds - (first.lag_seconds or 0.0) < GIVE_WAY_SECONDS
 
     def _is_purged(self, reader: Reader) -> bool:
-        return not any(each.state.file(reader.file) for each in self._channels() if each.number == reader.channel)
+        return not any(each.state.file(reader.file) for each in self.channels() if each.number == reader.channel)
 
     def _describe_archive_fault(self, archiver: Reader) -> str:
         has_stalled = self._watch.has_stalled(archiver, trio.current_time())
-        return self._urge_archive() or ("the upload to the archive makes no progress" if has_stalled else "")
+        return self.urge_archive() or ("the upload to the archive makes no progress" if has_stalled else "")
 
 
 def _can_archive_serve(channel: PurgeableChannel, reader: Reader) -> bool:

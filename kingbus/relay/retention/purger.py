@@ -26,10 +26,9 @@ from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.log.proposals import propose_and_wait_until_applied
 from kingbus.relay.retention.backpressure import Backpressure
-from kingbus.relay.retention.departures import ReplicaDisconnect
 from kingbus.relay.retention.growth import LogGrowthEstimator
 from kingbus.relay.retention.protocols import PurgeableChannel, find_channel_by_number
-from kingbus.relay.retention.replica_needs import ARCHIVER_PSEUDO_REPLICA_NAME
+from kingbus.relay.retention.replica_needs import ARCHIVER_PSEUDO_REPLICA_NAME, ReplicaDisconnect
 from kingbus.relay.retention.replica_tracker import (
     IDLE_MEMBER_POLL_SECONDS,
     MEMBER_RETENTION_POLL_SECONDS,
@@ -115,6 +114,7 @@ class DiskUsageMeter(Protocol):
         ...
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class BinlogPurger:
     """Purges old binlog files, automatically according to `policy` and on an operator's request, while this node is the
     Raft leader. `run` must be running.
@@ -131,54 +131,42 @@ class BinlogPurger:
     channel's files are about to be purged.
     """
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        relay: ChannelBinlogReader,
-        disk: DiskUsageMeter,
-        transport: Transport,
-        others: Callable[[], Sequence[int]],
-        channels: Callable[[], Iterable[PurgeableChannel]],
-        policy: RetentionPolicy,
-        proven_time: Callable[[], float],
-        clock: Callable[[], float] = time.time,
-        hosts: Callable[[], Iterable[tuple[str, str]]] = tuple,
-        departures: Callable[[], Iterable[tuple[int, ReplicaDisconnect]]] = tuple,
-        doubtful_needs: Callable[[], Iterable[OldestBinlogNeededByReplica]] = tuple,
-        urge_archive: Callable[[], str] = str,
-        before_purge: Callable[[int], Awaitable[None]] | None = None,
-    ) -> None:
+    node: RaftDriver
+    relay: ChannelBinlogReader
+    disk: DiskUsageMeter
+    transport: Transport
+    others: Callable[[], Sequence[int]]
+    channels: Callable[[], Iterable[PurgeableChannel]]
+    policy: RetentionPolicy
+    proven_time: Callable[[], float]
+    clock: Callable[[], float] = time.time
+    hosts: Callable[[], Iterable[tuple[str, str]]] = tuple
+    departures: Callable[[], Iterable[tuple[int, ReplicaDisconnect]]] = tuple
+    doubtful_needs: Callable[[], Iterable[OldestBinlogNeededByReplica]] = tuple
+    urge_archive: Callable[[], str] = str
+    before_purge: Callable[[int], Awaitable[None]] | None = None
+
+    def __post_init__(self) -> None:
         self.replicas = ReplicaTracker(
-            transport=transport,
-            others=others,
-            channels=channels,
-            hosts=hosts,
-            departures=departures,
-            unseen_seconds=policy.absent_replica_wait_seconds,
+            transport=self.transport,
+            others=self.others,
+            channels=self.channels,
+            hosts=self.hosts,
+            departures=self.departures,
+            unseen_seconds=self.policy.absent_replica_wait_seconds,
             answered=self._record_member_answer,
             announce=self._announce_allowance,
         )
         self.backpressure = Backpressure(
-            channels=channels,
+            channels=self.channels,
             needs=self.replicas.list_retention_needs,
             first_to_keep=self._find_first_retainable_index,
             cut_position=self._find_due_cut_position,
             began_waiting=self._decide_soon,
-            urge_archive=urge_archive,
+            urge_archive=self.urge_archive,
         )
-        self._before_purge = before_purge
         self._rest = trio.CancelScope()
         self._growth = LogGrowthEstimator()
-        self._channels = channels
-        self._node = node
-        self._relay = relay
-        self._disk = disk
-        self._others = others
-        self._policy = policy
-        self._clock = clock
-        self._proven_time = proven_time
-        self._doubtful_needs = doubtful_needs
         # Maps each other node's id to the oldest Raft log index that it can keep without exceeding its disk space.
         self._first_needed: dict[int, int] = {}
         # The disk space limit (`reserve-data-size`) that each other node has reported by RPC. It is used for a new node
@@ -206,7 +194,7 @@ class BinlogPurger:
         )
 
     def _list_channels(self) -> list[PurgeableChannel]:
-        return list(self._channels())
+        return list(self.channels())
 
     @property
     def has_nothing_left_to_purge(self) -> bool:
@@ -256,13 +244,13 @@ class BinlogPurger:
             nursery.start_soon(self._monitor_disk_and_replicas)
             nursery.start_soon(self.replicas.run)
             while True:
-                term = await self._node.leadership.wait_ready()
+                term = await self.node.leadership.wait_ready()
                 self._first_needed.clear()
                 self._has_asked = False
                 async with trio.open_nursery() as leading:
                     leading.start_soon(self._poll_member_retention_forever)
                     leading.start_soon(self._run_automatic_purge_loop)
-                    await self._node.leadership.wait_lost(term)
+                    await self.node.leadership.wait_lost(term)
                     leading.cancel_scope.cancel()
                 self._has_asked = False
                 self.backpressure.reset()
@@ -270,9 +258,9 @@ class BinlogPurger:
     async def _monitor_disk_and_replicas(self) -> None:
         first, next_poll = 0, trio.current_time()
         while True:
-            seen, files = self._visible_end_by_channel(), self._relay.state.files
-            await self._disk.measure_index_database_size()
-            self._growth.record_disk_usage(self._disk.get_disk_usage(), trio.current_time())
+            seen, files = self._visible_end_by_channel(), self.relay.state.files
+            await self.disk.measure_index_database_size()
+            self._growth.record_disk_usage(self.disk.get_disk_usage(), trio.current_time())
             if trio.current_time() >= next_poll or (files and files[0].ordinal != first):
                 self.replicas.prune_replicas_and_dumps()
                 first = files[0].ordinal if files else 0
@@ -287,7 +275,7 @@ class BinlogPurger:
             await self.replicas.exchange_with_all_members()
             self._has_asked = True
             await trio.sleep(MEMBER_RETENTION_POLL_SECONDS)
-            if set(self._others()).difference(self._first_needed, self._relay.state.members):
+            if set(self.others()).difference(self._first_needed, self.relay.state.members):
                 # Some node's disk space limit is still unknown and may be the smallest, so poll the nodes again right
                 # away instead of waiting for new transactions.
                 continue
@@ -308,7 +296,7 @@ class BinlogPurger:
             if not self.backpressure.is_waiting:
                 with trio.move_on_at(next_aligned_wakeup_time(DISK_USAGE_POLL_SECONDS)) as self._rest:
                     if size := self._count_harmless_growth():
-                        await self._relay.pacing.wait_for_growth(size)
+                        await self.relay.pacing.wait_for_growth(size)
                     else:
                         await self._wait_for_new_events(seen)
             if trio.current_time() < earliest:
@@ -319,8 +307,8 @@ class BinlogPurger:
 
     def _count_harmless_growth(self) -> int:
         """Return how many bytes of new events cannot make a purge for space due."""
-        oldest = min((each.state.files[0].first_index for each in self._channels() if each.state.files), default=0)
-        if not oldest or any(self._first_needed.get(each, 0) > oldest for each in self._others()):
+        oldest = min((each.state.files[0].first_index for each in self.channels() if each.state.files), default=0)
+        if not oldest or any(self._first_needed.get(each, 0) > oldest for each in self.others()):
             return 0
         usage = self._get_usage_with_smallest_reserve()
         return min(usage.bytes_until_purge(oldest), usage.segment_bytes) // UNCHECKED_GROWTH_DIVISOR
@@ -332,7 +320,7 @@ class BinlogPurger:
         for channel in self._list_channels():
             if channel.state.should_compact_file_names:
                 command = Command(pack_names=PackNames(channel=channel.number))
-                await propose_and_wait_until_applied(self._node, command)
+                await propose_and_wait_until_applied(self.node, command)
                 _log.info(
                     "switched to storing the names of past binlog files as numeric ranges, to save space",
                     channel=channel.name,
@@ -362,7 +350,7 @@ class BinlogPurger:
         asked: Any = json.loads(body)
         if "allowance_spent" in asked and not self._has_asked:
             self.backpressure.allowance.spent = float(asked["allowance_spent"])
-        usage = self._disk.get_disk_usage()
+        usage = self.disk.get_disk_usage()
         answer = {
             "first_needed": usage.oldest_index_that_fits(),
             "reserve_bytes": usage.reserve_bytes,
@@ -374,9 +362,9 @@ class BinlogPurger:
 
     def _get_usage_with_smallest_reserve(self) -> NodeDiskUsage:
         """Return this node's disk usage, as if its `reserve-data-size` were the smallest value among all nodes."""
-        usage, members = self._disk.get_disk_usage(), self._relay.state.members
+        usage, members = self.disk.get_disk_usage(), self.relay.state.members
         reserves = [
-            members[each].reserve_bytes if each in members else self._reserves.get(each, 0) for each in self._others()
+            members[each].reserve_bytes if each in members else self._reserves.get(each, 0) for each in self.others()
         ]
         smallest = min((each for each in reserves if each), default=usage.reserve_bytes)
         if smallest >= usage.reserve_bytes:
@@ -388,7 +376,7 @@ class BinlogPurger:
         usage = self._get_usage_with_smallest_reserve()
         if headroom:
             usage = replace(usage, reserve_bytes=usage.reserve_bytes - int(headroom * usage.target))
-        needed = [self._first_needed[each] for each in self._others() if each in self._first_needed]
+        needed = [self._first_needed[each] for each in self.others() if each in self._first_needed]
         return max([usage.oldest_index_that_fits(), *needed])
 
     def _find_purge_index(self) -> int:
@@ -431,12 +419,12 @@ class BinlogPurger:
 
     def _list_retention_needs(self, channel: PurgeableChannel) -> list[OldestBinlogNeededByReplica]:
         needs = {(each.replica, each.channel): each for each in self.replicas.list_retention_needs()}
-        for doubt in self._doubtful_needs():
+        for doubt in self.doubtful_needs():
             listed = needs.get(key := (doubt.replica, doubt.channel))
-            if listed is None or listed.seen_seconds_ago > self._policy.absent_replica_wait_seconds:
+            if listed is None or listed.seen_seconds_ago > self.policy.absent_replica_wait_seconds:
                 needs[key] = doubt
         seen = [each for each in needs.values() if each.channel == channel.number]
-        users, files = self._relay.state.users, channel.state.files
+        users, files = self.relay.state.users, channel.state.files
         return [*seen, *iter_files_needed_by_recoveries(users, files, channel.number)]
 
     def _decide_policy_purge(
@@ -447,9 +435,9 @@ class BinlogPurger:
             reserve_index=self._find_purge_index(),
             # Do not purge binlog files by age until this new leader has asked the other nodes which files their
             # replicas still need.
-            policy=self._policy if self._has_asked else replace(self._policy, file_age_seconds_max=None),
+            policy=self.policy if self._has_asked else replace(self.policy, file_age_seconds_max=None),
             needs=needs,
-            now=self._proven_time(),
+            now=self.proven_time(),
         )
 
     async def _purge_start_of_open_binlog(self, channel: PurgeableChannel) -> None:
@@ -521,7 +509,7 @@ class BinlogPurger:
         """
         source = channel.state.source
         assert source is not None, "what is open belongs to a session"
-        await propose_and_wait_until_applied(self._node, Command(receiver_session=source))
+        await propose_and_wait_until_applied(self.node, Command(receiver_session=source))
         _log.warning(
             "a partly received transaction was dropped to allow a purge; the source will be asked for it again",
             channel=channel.name,
@@ -544,7 +532,7 @@ class BinlogPurger:
         description = await channel.read_format_description(row)
         if description:
             mark = Purge(channel=channel.number, description=description, mark=True)
-            await propose_and_wait_until_applied(self._node, Command(purge=mark))
+            await propose_and_wait_until_applied(self.node, Command(purge=mark))
 
     async def _propose_purge(self, channel: PurgeableChannel, made: PurgeDecision) -> None:
         if not made.reason or made.first is None:
@@ -561,9 +549,9 @@ class BinlogPurger:
         _log.info("purged", first_file=made.first.served_name, reason=made.reason)
 
     async def _commit_purge(self, purge: Purge) -> None:
-        if self._before_purge is not None and not purge.channel:
-            await self._before_purge(purge.first_index)
-        await propose_and_wait_until_applied(self._node, Command(purge=purge))
+        if self.before_purge is not None and not purge.channel:
+            await self.before_purge(purge.first_index)
+        await propose_and_wait_until_applied(self.node, Command(purge=purge))
 
     # The following methods handle manual purges, and run on the leader.
 
@@ -575,7 +563,7 @@ class BinlogPurger:
         """
         async with self._proposing:
             made = await self._decide_purge_to_file(name, channel)
-            await self._propose_purge(find_channel_by_number(self._channels(), channel), made)
+            await self._propose_purge(find_channel_by_number(self.channels(), channel), made)
 
     async def purge_before(self, seconds: float, *, channel: int = 0) -> None:
         """Purge the binlog files that the relay had completely received before the Unix time `seconds` (PURGE BINARY
@@ -583,7 +571,7 @@ class BinlogPurger:
         """
         async with self._proposing:
             made = await self._decide_purge_before_time(seconds, channel)
-            await self._propose_purge(find_channel_by_number(self._channels(), channel), made)
+            await self._propose_purge(find_channel_by_number(self.channels(), channel), made)
 
     async def would_cut_off(self, target: str | float, *, channel: int = 0) -> list[ReplicaPurgeForecast]:
         """List the replicas that would lose binlog files which they still need, if the binlog were purged up to
@@ -602,13 +590,13 @@ class BinlogPurger:
         ]
 
     async def _decide_purge_to_file(self, name: str, channel: int) -> PurgeDecision:
-        state = find_channel_by_number(self._channels(), channel).state
+        state = find_channel_by_number(self.channels(), channel).state
         target = state.find_file_by_name(name)
         if target is None:
             raise UnknownBinlogFileError(f"no such file: {name}")
         await self.replicas.exchange_with_all_members()
         # Look the file up again, because it may have been purged while the other nodes were asked.
-        of = find_channel_by_number(self._channels(), channel)
+        of = find_channel_by_number(self.channels(), channel)
         target = of.state.file(target.ordinal)
         if target is None:
             return PurgeDecision()
@@ -616,8 +604,8 @@ class BinlogPurger:
 
     async def _decide_purge_before_time(self, seconds: float, channel: int) -> PurgeDecision:
         await self.replicas.exchange_with_all_members()
-        of = find_channel_by_number(self._channels(), channel)
-        needs, now = self._refresh_retention_needs(of), self._clock()
+        of = find_channel_by_number(self.channels(), channel)
+        needs, now = self._refresh_retention_needs(of), self.clock()
         return purge_before(of.state.files, seconds, needs, REPLICA_COUNTS_AS_CONNECTED_SECONDS, now=now)
 
     def seen(self) -> list[ReplicaPurgeForecast]:
@@ -641,7 +629,7 @@ class BinlogPurger:
                 continue  # This former replica is now the source, so it needs no binlog files.
             held: Sequence[FileRow] = files.get(need.channel) or ()
             is_held = bool(held) and need.index >= held[0].first_index
-            if not held and not need.dump_refusal_reason and need.index > self._relay.applied_index:
+            if not held and not need.dump_refusal_reason and need.index > self.relay.applied_index:
                 continue  # This node is catching up, and has yet to receive the replica's file.
             left = usage.bytes_until_purge(need.index) if is_held else 0
             found.append(
@@ -663,7 +651,7 @@ class BinlogPurger:
         needs to a purge.
         """
         self.replicas.record_connected_replica_positions()
-        usage, files = self._get_usage_with_smallest_reserve(), self._relay.state.files
+        usage, files = self._get_usage_with_smallest_reserve(), self.relay.state.files
         metrics.INDEX_DATABASE_BYTES.set(usage.index_bytes)
         metrics.STORED_BINLOG_FILE_COUNT.set(len(files))
         metrics.BINLOG_BYTES_UNTIL_PURGE.set(usage.bytes_until_purge(files[0].first_index) if files else usage.target)
@@ -673,7 +661,7 @@ class BinlogPurger:
         metrics.REPLICA_BYTES_UNTIL_CUT_OFF.clear()
         metrics.CHANNEL_REPLICA_BYTES_UNTIL_CUT_OFF.clear()
         metrics.CHANNEL_BINLOG_FILES.clear()
-        named = {each.number: each for each in self._channels() if each.number}
+        named = {each.number: each for each in self.channels() if each.number}
         for each in named.values():
             metrics.CHANNEL_BINLOG_FILES.labels(each.name).set(len(each.state.files))
         metrics.REPLICA_SECONDS_UNTIL_CUT_OFF.clear()
@@ -703,5 +691,5 @@ class BinlogPurger:
         metrics.OLDEST_BINLOG_FILE_RAFT_INDEX.set(first.first_index)
         metrics.OLDEST_BINLOG_FILE_INFO.labels(first.served_name).set(1)
         began = first.first_received or first.first_time or first.start.created
-        age = max(0.0, self._clock() - began) if began else 0.0
+        age = max(0.0, self.clock() - began) if began else 0.0
         metrics.BINLOG_OLDEST_FILE_AGE_SECONDS.set(age)

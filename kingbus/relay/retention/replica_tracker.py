@@ -16,11 +16,12 @@ from kingbus.base import log
 from kingbus.base.errors import KingbusError
 from kingbus.base.tasks import next_aligned_wakeup_time
 from kingbus.relay.retention.connectors import Connector, choose_name
-from kingbus.relay.retention.departures import REFUSAL_BINLOG_PURGED, ReplicaDisconnect
 from kingbus.relay.retention.protocols import PurgeableChannel, find_channel_by_number
 from kingbus.relay.retention.replica_needs import (
     ARCHIVER_PSEUDO_REPLICA_NAME,
+    REFUSAL_BINLOG_PURGED,
     REPORT_NETWORK_DELAY_SECONDS,
+    ReplicaDisconnect,
     ReplicaPositionTable,
     decode_retention_needs,
     encode_retention_needs,

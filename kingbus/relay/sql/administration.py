@@ -19,6 +19,7 @@ from kingbus.mysql.protocol.errors import (
 )
 from kingbus.mysql.protocol.resultset import CellValue
 from kingbus.relay.accounts.users import ADMIN, OPERATE, RelayUserAccount, has_any_right, long_password_warning
+from kingbus.relay.source.status import ReceiverStatus
 from kingbus.relay.sql.admin_statements import (
     AdminStatement,
     ChangeSourceStatement,
@@ -65,6 +66,19 @@ class ClusterAdministration(Protocol):
     def for_channel(self, name: str) -> ClusterAdministration | None:
         """Return the `ClusterAdministration` of the channel with this lower-case name; None if there is no such
         channel.
+        """
+        ...
+
+    async def receiver(self) -> ReceiverStatus:
+        """Return the status of replication from the source, which runs on the Raft leader."""
+        ...
+
+    async def purge_binary_logs(self, *, to: str, before: float | None) -> Sequence[SqlWarningNote]:
+        """Execute PURGE BINARY LOGS on all nodes: remove the binlog files before the file `to`, or those last written
+        before the Unix time `before`.
+
+        Return notes that name the replicas which still need the purged files. Raises MySQLError, such as error 1373 for
+        an unknown file.
         """
         ...
 

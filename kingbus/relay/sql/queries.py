@@ -147,7 +147,7 @@ async def _execute_purge_logs(purge: PurgeBinaryLogsStatement, scope: Evaluation
     session = scope.session
     if purge.before_time is None:
         # Remove any directory from the file name, because MySQL also accepts the path as its index file lists it.
-        return await session.properties.purge_binlogs(to=purge.to.rpartition("/")[2])
+        return await session.properties.administration.purge_binary_logs(to=purge.to.rpartition("/")[2], before=None)
     value = await evaluate_expression(purge.before_time, scope)
     is_ours = (
         isinstance(purge.before_time, FunctionCall)
@@ -162,7 +162,9 @@ async def _execute_purge_logs(purge: PurgeBinaryLogsStatement, scope: Evaluation
         before = parse_time(str(value))
     except ValueError:
         raise incorrect_datetime_error("NULL" if value is None else str(value)) from None
-    return await session.properties.purge_binlogs(before=max(0.0, before - purge.interval_seconds))
+    return await session.properties.administration.purge_binary_logs(
+        to="", before=max(0.0, before - purge.interval_seconds)
+    )
 
 
 # The code below executes SET statements, which assign user variables and session variables.

@@ -175,15 +175,6 @@ class ServerProperties(SystemVariableValueProvider, Protocol):
         """Return the view for other clients, which see those names too after a change of source without GTIDs."""
         ...
 
-    async def purge_binlogs(self, *, to: str = "", before: float | None = None) -> Sequence[SqlWarningNote]:
-        """Execute PURGE BINARY LOGS on all nodes: remove the binlog files before the file `to`, or those last written
-        before the Unix time `before`.
-
-        Return notes that name the replicas which still need the purged files. Raises MySQLError, such as error 1373 for
-        an unknown file.
-        """
-        ...
-
     async def binlog_events(
         self, file: str, position: int, offset: int, limit: int | None, *, unpacks: bool = False
     ) -> BinlogEventPages | None:

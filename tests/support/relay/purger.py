@@ -9,11 +9,11 @@ import trio
 
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.relay.retention.connectors import AttachedConnector
-from kingbus.relay.retention.departures import ReplicaDisconnect
 from kingbus.relay.retention.gate import PullFacts, ReceiverGate
 from kingbus.relay.retention.protocols import PurgeableChannel
 from kingbus.relay.retention.purger import BinlogPurger
 from kingbus.relay.retention.readers import Reader
+from kingbus.relay.retention.replica_needs import ReplicaDisconnect
 from kingbus.relay.state.changes import VisibleEnd
 from kingbus.relay.state.relay_state import RelayState
 from kingbus.relay.state.retention import (

@@ -15,6 +15,7 @@ from kingbus.mysql.protocol.resultset import CellValue
 from kingbus.relay.accounts.hosts import parse_account_host
 from kingbus.relay.accounts.users import RelayUserAccount
 from kingbus.relay.log.log_end import BinlogStopPosition
+from kingbus.relay.source.status import ReceiverStatus
 from kingbus.relay.sql.admin_statements import UserStatement
 from kingbus.relay.sql.administration import SourceSettingsChange, SqlWarningNote
 from kingbus.relay.sql.replica_status import ReplicaStatusValues
@@ -43,6 +44,16 @@ class MemoryAdministration:
     others: list[RelayUserAccount] = field(default_factory=list)
     left_out: list[str] = field(default_factory=list)
     named: dict[str, MemoryAdministration] = field(default_factory=dict)
+    purges: list[str | float | None] = field(default_factory=list)
+
+    async def receiver(self) -> ReceiverStatus:
+        return ReceiverStatus(status="stopped")
+
+    async def purge_binary_logs(self, *, to: str, before: float | None) -> Sequence[SqlWarningNote]:
+        if to and to not in {"binlog.000002", "binlog.000003"}:
+            raise unknown_binlog_file_error()
+        self.purges.append(to or before)
+        return ()
 
     async def change_source(self, change: SourceSettingsChange, *, is_admin: bool = True) -> None:
         if self.is_started:
@@ -116,7 +127,6 @@ class MemorySource:
     files: list[tuple[str, int]] = field(default_factory=lambda: [("binlog.000002", 181), ("binlog.000003", 774)])
     source: ReplicaStatusValues | None = None
     known: dict[str, CellValue] = field(default_factory=dict)
-    purges: list[str | float | None] = field(default_factory=list)
     administration: MemoryAdministration = field(default_factory=MemoryAdministration)
     name: str = ""
     named: dict[str, MemorySource] = field(default_factory=dict)
@@ -187,12 +197,6 @@ class MemorySource:
 
     def as_of_recovery_end(self, end: BinlogStopPosition) -> MemorySource:
         return replace(self, executed=str(end.executed), files=[(end.file, end.position)], semi_sync=False)
-
-    async def purge_binlogs(self, *, to: str = "", before: float | None = None) -> Sequence[SqlWarningNote]:
-        if to and to not in [name for name, _ in self.files]:
-            raise unknown_binlog_file_error()
-        self.purges.append(to or before)
-        return ()
 
     async def binlog_events(
         self, file: str, position: int, offset: int, limit: int | None, *, unpacks: bool = False

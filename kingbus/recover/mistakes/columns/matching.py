@@ -15,11 +15,13 @@ from typing import Final, TypeAlias
 
 from kingbus.mysql.rows.agreement import (
     BINLOG_TYPES_BY_SQL_TYPE,
+    OldToCurrentColumnMap,
+    UnknownOldColumnDefinition,
+    UnloggedColumnAttribute,
     check_table_map_matches,
     describe_column_difference,
     has_compatible_enum_members,
 )
-from kingbus.mysql.rows.column_map import OldToCurrentColumnMap, UnknownOldColumnDefinition, UnloggedColumnAttribute
 from kingbus.mysql.rows.definitions import ColumnDefinition
 from kingbus.mysql.rows.errors import TableAlteredError
 from kingbus.mysql.rows.table_maps import DecodedTableMap, TableMapColumn

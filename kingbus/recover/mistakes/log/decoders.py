@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 
 from kingbus.mysql.binlog.table_map import ROW_EVENT_BODY_OFFSET
-from kingbus.mysql.rows.column_map import OldToCurrentColumnMap
+from kingbus.mysql.rows.agreement import OldToCurrentColumnMap
 from kingbus.mysql.rows.definitions import ColumnDefinition
 from kingbus.mysql.rows.exact_rows import TableRowLiteralDecoder
 from kingbus.mysql.rows.table_maps import decode_table_map

@@ -18,10 +18,10 @@ from itertools import chain, islice, zip_longest
 from operator import itemgetter
 from typing import Final
 
-from kingbus.mysql.rows.comparisons import ExactlyComparableColumn
 from kingbus.mysql.rows.definitions import QueryFunction
 from kingbus.mysql.rows.errors import NotReproducibleInSqlError
 from kingbus.mysql.rows.exact_rows import SqlLiteralRowImage
+from kingbus.mysql.rows.literals import ExactlyComparableColumn
 from kingbus.mysql.rows.sessions import NULL
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, INSERT, QualifiedTableName
 from kingbus.mysql.statements.table_history import TableDdlHistory, trace_column_changes

@@ -19,6 +19,6 @@ COM_BINLOG_DUMP_GTID.
 | `reader_memory` | what libraries need that remember table numbers, or whether events have checksums |
 | `resumption` | the table maps for a library that resumes inside a statement |
 | `output` | writing MySQL packets to the socket, and those of a large event piece by piece |
-| `filtered_output`, `transaction_bounds` | streams that are limited to some tables (`--tables`) |
+| `filtered_output` | streams that are limited to some tables (`--tables`) |
 | `shared_sender`, `next_packets` | sending new events to all caught-up replicas together |
 """

@@ -44,7 +44,13 @@ from kingbus.relay.log.served_rows import (
 )
 from kingbus.relay.replicas.dump.ahead_gate import AheadReaderGate
 from kingbus.relay.replicas.dump.closed_files import FirstFileGuard, NewestSourceFile
-from kingbus.relay.replicas.dump.filtered_output import TableFilteredDumpOutput
+from kingbus.relay.replicas.dump.filtered_output import (
+    TableFilteredDumpOutput,
+    build_shared_position_error,
+    build_unfilterable_error,
+    find_transaction_end,
+    find_transaction_start,
+)
 from kingbus.relay.replicas.dump.gap_stops import build_stop_error, list_pauses_before_error, select_stops_in_batch
 from kingbus.relay.replicas.dump.made_events import DumpOutputPiece, GeneratedEvent
 from kingbus.relay.replicas.dump.next_packets import NewlyCommittedPackets
@@ -64,12 +70,6 @@ from kingbus.relay.replicas.dump.shared_sender import CaughtUpReplicaSender
 from kingbus.relay.replicas.dump.source_reports import SourceReportCache
 from kingbus.relay.replicas.dump.start import DumpStartPosition
 from kingbus.relay.replicas.dump.start_search import CATCH_UP_SECONDS_MAX, DumpStartFinder, ServerIdProvider
-from kingbus.relay.replicas.dump.transaction_bounds import (
-    build_shared_position_error,
-    build_unfilterable_error,
-    find_transaction_end,
-    find_transaction_start,
-)
 from kingbus.relay.state.changes import VisibleEnd
 
 ROWS: Final = 256

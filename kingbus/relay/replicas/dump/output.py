@@ -56,22 +56,6 @@ class DumpSink(Protocol):
 
 
 @runtime_checkable
-class FileSink(DumpSink, Protocol):
-    """A replica connection that can also send MySQL packets straight from a file on disk.
-    `streams.ReplicaStreamWriter` implements it.
-    """
-
-    @property
-    def can_send_from_file(self) -> bool:
-        """Whether `send_packets_from_file` can send binlog events from disk straight to this connection's socket. That
-        is impossible if the packets must be processed in memory, as for TLS or compression.
-        """
-        ...
-
-    async def send_packets_from_file(self, packets: OnDiskPacketRange, in_thread: ThreadRunner) -> None: ...
-
-
-@runtime_checkable
 class SinkAtOnce(DumpSink, Protocol):
     """A replica connection that also supports non-blocking writes of MySQL packets.
     `streams.ReplicaStreamWriter` implements it.
@@ -109,8 +93,8 @@ class DumpOutput:
         # ACK_REQUEST_INTERVAL_SECONDS. It limits the requests to one per such period.
         self._asked_in = -1.0
         self._sink = sink
-        self._file_sink: FileSink | None = None
-        if isinstance(sink, FileSink) and sink.can_send_from_file and not marks:
+        self._file_sink: ReplicaStreamWriter | None = None
+        if isinstance(sink, ReplicaStreamWriter) and sink.can_send_from_file and not marks:
             self._file_sink = sink
         self._direct_sink: SinkAtOnce | None = None
         if isinstance(sink, SinkAtOnce) and sink.can_send_nowait:

@@ -23,7 +23,7 @@ from kingbus.mysql.protocol import errors
 from kingbus.mysql.protocol.programs import ClientProgram
 from kingbus.mysql.statements.query_events import build_minimal_query_event_body
 from kingbus.relay.filtering import kinds
-from kingbus.relay.filtering.open_transaction import TABLE_MAPS_BYTES_MAX, OpenTransaction
+from kingbus.relay.filtering.packet_buffer import TABLE_MAPS_BYTES_MAX, OpenTransaction
 from kingbus.relay.log.served_batch import DecodedEventBatch
 from kingbus.relay.log.served_rows import PurgedWhileReadingError, ReadableBinlog
 from kingbus.relay.replicas.dump.made_events import ArtificialEventBuilder, GeneratedEvent

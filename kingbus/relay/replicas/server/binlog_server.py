@@ -93,7 +93,10 @@ class BinlogServer:
         default_factory=lambda: ConnectionLimiter("replicas", PortConnectionLimits.for_current_process().replicas)
     )
     channel: int = 0
-    server_of: Callable[[int], BinlogServer | None] = lambda _number: None
+    server_for_channel: Callable[[int], BinlogServer | None] = lambda _number: None
+    """A function that returns another replication channel's listener by channel number. A connection is handed to
+    that listener if its user account belongs to that channel.
+    """
     has_identity: Callable[[], Awaitable[bool]] | None = None
     """A function that waits briefly until a new cluster has chosen the MySQL server id and UUID that it shows to
     clients, and returns whether they are known.
@@ -118,10 +121,6 @@ class BinlogServer:
         `properties` and `dumper` must belong to that channel.
 
         Listeners that share a `limiter` share its connection limits.
-        """
-        self.server_for_channel = self.server_of
-        """A function that returns another replication channel's listener by channel number. A connection is handed to
-        that listener if its user account belongs to that channel.
         """
         self.forwards_queries_to_source = False
         """Whether at least one user account has its queries forwarded to the source server (`--queries-as`)."""

@@ -62,7 +62,7 @@ from kingbus.relay.replicas.server.client_login import ClientAuthenticator
 from kingbus.relay.replicas.server.client_wire import ClientGoneError, ClientProtocolStream
 from kingbus.relay.replicas.server.context import ServerContext
 from kingbus.relay.replicas.server.served_properties import FALLBACK_SERVER_VERSION
-from kingbus.relay.retention.departures import classify_replica_refusal
+from kingbus.relay.retention.replica_needs import classify_replica_refusal
 from kingbus.relay.sql.audit_text import describe_kill_for_audit
 from kingbus.relay.sql.prepared import PreparedStatements
 from kingbus.relay.sql.queries import execute_sql_statement

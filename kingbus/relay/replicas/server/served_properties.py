@@ -9,7 +9,7 @@ import hashlib
 import socket
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from copy import copy
 from dataclasses import replace
 from functools import cache
@@ -42,7 +42,7 @@ from kingbus.relay.replicas.dump.rivals import find_second_meaning
 from kingbus.relay.replicas.nodes.distribution import ReplicaBalancer
 from kingbus.relay.source.session_plan import address_to_report_to_source
 from kingbus.relay.source.status import ReceiverStatus
-from kingbus.relay.sql.administration import ClusterAdministration, SqlWarningNote
+from kingbus.relay.sql.administration import ClusterAdministration
 from kingbus.relay.sql.binlog_events import open_binlog_events
 from kingbus.relay.sql.replica_status import ReplicaStatusValues
 from kingbus.relay.sql.session import BinlogEventPages, BinlogEventRow
@@ -132,14 +132,6 @@ class ClusterServerIdentity:
         return (config.server_uuid if config is not None else "") or self._derived_server_uuid
 
 
-class BinlogPurgeFunction(Protocol):
-    """A callable that performs PURGE BINARY LOGS on the whole cluster. It returns the notes for SHOW WARNINGS, and
-    raises MySQLError on failure.
-    """
-
-    async def __call__(self, *, to: str, before: float | None) -> Sequence[SqlWarningNote]: ...
-
-
 class ArchivedFiles(Protocol):
     """The binlog files that were purged from the relay nodes' disks but can still be served from the archive (S3 or a
     directory).
@@ -164,8 +156,8 @@ class ClientVisibleProperties(ClusterServerIdentity):
     """The values that this node shows to MySQL clients, such as its version, GTID sets and binlog files, read from the
     replicated state. Implements `ServerProperties`.
 
-    `receiver` returns the status of replication from the source. `version` overrides the source's version. `listening`
-    returns the address for replicas, and `purge` purges binlog files. `semi_sync` offers semi-sync to replicas.
+    `administration` has the status of replication from the source. `version` overrides the source's version.
+    `listening` returns the address for replicas. `semi_sync` offers semi-sync to replicas.
     `until_purge` returns how many bytes can be written before the file that begins at a given Raft log index is purged.
     """
 
@@ -174,10 +166,8 @@ class ClientVisibleProperties(ClusterServerIdentity):
         *,
         cluster_id: int,
         relay: ChannelBinlogReader,
-        receiver: Callable[[], Awaitable[ReceiverStatus]],
         listening: Callable[[], Address | None],
         hostname: str,
-        purge: BinlogPurgeFunction,
         administration: ClusterAdministration,
         until_purge: Callable[[int], int],
         version: str = "",
@@ -200,10 +190,8 @@ class ClientVisibleProperties(ClusterServerIdentity):
         self._others = others
         super().__init__(cluster_id, lambda: relay.state, drawn)
         self._relay = relay
-        self._receiver = receiver
         self._listening = listening
         self._version = version
-        self._purge = purge
         self.administration = administration
         self._until_purge = until_purge
         self.semi_sync = semi_sync
@@ -451,7 +439,7 @@ class ClientVisibleProperties(ClusterServerIdentity):
         """Return the status of the relay's own replication from the source for SHOW REPLICA STATUS, or None if no
         source is configured.
         """
-        status = await self._receiver()
+        status = await self.administration.receiver()
         state = self._state()
         config, source = state.source_config, state.source
         if config is None or not config.addresses:
@@ -483,12 +471,6 @@ class ClientVisibleProperties(ClusterServerIdentity):
         stop at the position `end`.
         """
         return _PointInTimeServerProperties(self, end)
-
-    async def purge_binlogs(self, *, to: str = "", before: float | None = None) -> Sequence[SqlWarningNote]:
-        """Execute PURGE BINARY LOGS TO the file `to` or BEFORE the Unix time `before`, and return the notes for SHOW
-        WARNINGS.
-        """
-        return await self._purge(to=to, before=before)
 
     async def binlog_events(
         self, file: str, position: int, offset: int, limit: int | None, *, unpacks: bool = False

@@ -5,8 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from kingbus.base.security.file_permissions import has_private_permissions, is_in_pod_volume
-from kingbus.base.security.secrets import ClusterKeyring, SecretError
+from kingbus.base.security.secrets import ClusterKeyring, SecretError, has_private_permissions, is_in_pod_volume
 from tests.support.pod_volumes import apply_fs_group, write_secret_volume
 
 KEY = ClusterKeyring.generate_random_key()

@@ -4,8 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.mysql.rows.agreement import BINLOG_TYPES_BY_SQL_TYPE, LENGTH_PREFIX_BYTES_BY_BLOB_TYPE
-from kingbus.mysql.rows.column_map import OldToCurrentColumnMap, UnloggedColumnAttribute
+from kingbus.mysql.rows.agreement import (
+    BINLOG_TYPES_BY_SQL_TYPE,
+    LENGTH_PREFIX_BYTES_BY_BLOB_TYPE,
+    OldToCurrentColumnMap,
+    UnloggedColumnAttribute,
+)
 from kingbus.mysql.rows.definitions import ColumnDefinition
 from kingbus.mysql.rows.errors import TableAlteredError
 from kingbus.mysql.rows.table_maps import DecodedTableMap, TableMapColumn

@@ -11,7 +11,7 @@ from kingbus.recover.plan.roll_forward import parse_single_gtid
 from kingbus.recover.run import selection
 from kingbus.recover.run.target_status import RestoredServerError
 from kingbus.relay.filtering.packet_buffer import TableListMustChangeError, UnfilterableTransactionError
-from kingbus.relay.replicas.dump.transaction_bounds import build_unfilterable_error
+from kingbus.relay.replicas.dump.filtered_output import build_unfilterable_error
 
 BACKUP, LATER = GtidSet.parse("0-1-4"), GtidSet.parse("0-1-9")
 RECORD = {"only": ["a.*", "b.t"], "since": "0-1-4"}

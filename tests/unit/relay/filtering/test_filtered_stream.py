@@ -23,11 +23,10 @@ from kingbus.mysql.binlog.header import EventHeader
 from kingbus.mysql.statements.query_events import QueryEvent
 from kingbus.relay.filtering.event_filter import SavepointRenamer
 from kingbus.relay.filtering.packet_buffer import FilteredPackets, LargeEventPart, UnfilterableTransactionError
-from kingbus.relay.filtering.steps import ReadRequest, UnpackRequest
-from kingbus.relay.filtering.stream import TableFilteredBinlogStream
+from kingbus.relay.filtering.stream import ReadRequest, TableFilteredBinlogStream, UnpackRequest
 from kingbus.relay.log import large_events
 from kingbus.relay.log.large_events import LargeEventMemory, NodeBudgets
-from kingbus.relay.replicas.dump.transaction_bounds import build_unfilterable_error
+from kingbus.relay.replicas.dump.filtered_output import build_unfilterable_error
 
 FULL = 0xFFFFFF
 TABLES = [(b"shop", b"a"), (b"crm", b"people"), (b"crm", b"secret"), (b"secret", b"a")]

@@ -16,7 +16,7 @@ from kingbus.mysql.binlog.event_types import EventType as Type
 from kingbus.mysql.binlog.events import RotateEvent
 from kingbus.mysql.binlog.header import FLAG_ARTIFICIAL_EVENT, EventHeader
 from kingbus.mysql.protocol.programs import ClientProgram
-from kingbus.relay.filtering import open_transaction
+from kingbus.relay.filtering import packet_buffer as open_transaction
 from kingbus.relay.replicas.dump import dump
 from tests.support.archived_node import ArchivedNode, small_chunks
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids

@@ -8,7 +8,6 @@ from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.relay.log.log_end import BinlogStopPosition
 from kingbus.relay.replicas.server.served_properties import ClientVisibleProperties
-from kingbus.relay.source.status import ReceiverStatus
 from kingbus.relay.sql.binlog_events import collect_event_rows
 from kingbus.relay.state.command import encode_command
 from tests.support.relay_logs import binlog, gtids
@@ -17,22 +16,12 @@ from tests.support.replicas.places import file_of, go_on, pull_by_position
 from tests.support.replicas.served_properties import MemoryAdministration
 
 
-async def purge(*, to: str, before: float | None) -> None:
-    raise AssertionError((to, before))
-
-
-async def receiver() -> ReceiverStatus:
-    return ReceiverStatus(status="stopped")
-
-
 def properties_of(node: RelayNode) -> ClientVisibleProperties:
     return ClientVisibleProperties(
         cluster_id=1234,
         relay=node.relay,
-        receiver=receiver,
         listening=lambda: None,
         hostname="relay-1",
-        purge=purge,
         administration=MemoryAdministration(),
         until_purge=lambda _index: 0,
     )

@@ -4,7 +4,7 @@ import pytest
 
 from kingbus.mysql.protocol import errors
 from kingbus.relay.replicas.dump.request import refused
-from kingbus.relay.retention.departures import classify_replica_refusal
+from kingbus.relay.retention.replica_needs import classify_replica_refusal
 
 
 @pytest.mark.parametrize(

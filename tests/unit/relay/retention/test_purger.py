@@ -9,8 +9,8 @@ import trio
 from kingbus.base import metrics
 from kingbus.base.errors import KingbusError
 from kingbus.base.pb.command_pb2 import Command, LogEnd, MemberAttributes, User, UserChanges
-from kingbus.relay.retention.departures import ReplicaDisconnect
 from kingbus.relay.retention.purger import UnknownBinlogFileError
+from kingbus.relay.retention.replica_needs import ReplicaDisconnect
 from kingbus.relay.retention.replica_tracker import ReplicaStillAttachedError, UnknownReplicaError
 from kingbus.relay.state.contents import UNCOMPACTED_FILE_NAMES_MAX
 from kingbus.relay.state.retention import OldestBinlogNeededByReplica, RetentionPolicy

@@ -53,7 +53,7 @@ async def test_admin_statements_require_an_administrator(sql: str, rights: str) 
     assert await error(sql, session(source, rights)) == 1227
     assert source.administration.asked == []
     assert not source.administration.is_started
-    assert source.purges == []
+    assert source.administration.purges == []
 
 
 @pytest.mark.parametrize("sql", CHANGES)
@@ -242,7 +242,7 @@ async def test_a_lagging_member_rechecks_the_login_before_any_change() -> None:
     for sql in CHANGES:
         if sql not in {"FLUSH BINARY LOGS", "RESET MASTER"}:  # which change nothing
             assert await error(sql, on) == 1045, sql
-    assert (source.administration.asked, source.purges) == ([], [])
+    assert (source.administration.asked, source.administration.purges) == ([], [])
 
 
 async def test_only_administrators_see_the_grants_of_other_users() -> None:

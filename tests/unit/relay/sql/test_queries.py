@@ -478,15 +478,15 @@ async def test_purge_binary_logs_accepts_a_file_name_or_a_utc_time() -> None:
     assert await ask("PURGE BINARY LOGS BEFORE '2026-11-21 16:00:00'", on) is None
     assert await ask("PURGE BINARY LOGS BEFORE '2026-11-21'", on) is None
     await ask("PURGE BINARY LOGS BEFORE NOW() - INTERVAL 1 DAY", on)
-    assert source.purges[:4] == ["binlog.000003", "binlog.000003", 1795276800.0, 1795219200.0]
-    assert source.purges[4] == on.clock() // 1 - 86400
+    assert source.administration.purges[:4] == ["binlog.000003", "binlog.000003", 1795276800.0, 1795219200.0]
+    assert source.administration.purges[4] == on.clock() // 1 - 86400
 
     with pytest.raises(MySQLError) as caught:
         await ask("PURGE BINARY LOGS TO 'binlog.000009'", on)
     assert str(caught.value) == "1373 (HY000): Target log not found in binlog index"
     for wrong in ("'garbage'", "NULL", "0"):
         assert await error(f"PURGE BINARY LOGS BEFORE {wrong}", on) == 1292
-    assert len(source.purges) == 5
+    assert len(source.administration.purges) == 5
     with pytest.raises(MySQLError, match="SUPER or BINLOG_ADMIN privilege"):
         await ask("PURGE BINARY LOGS BEFORE 'garbage'", session(source))
 
@@ -498,14 +498,14 @@ async def test_purge_before_a_literal_time_is_refused_in_a_non_utc_session() -> 
     for zone in ("SYSTEM", "+00:00", "utc"):
         await ask(f"SET time_zone = '{zone}'", on)
         await ask("PURGE BINARY LOGS BEFORE '2026-11-21 16:00:00'", on)
-    purged = len(source.purges)
+    purged = len(source.administration.purges)
     await ask("SET time_zone = '+08:00'", on)
 
     assert await error("PURGE BINARY LOGS BEFORE '2026-11-21 16:00:00'", on) == 1235
-    assert purged == len(source.purges) == 3
+    assert purged == len(source.administration.purges) == 3
     await ask("PURGE BINARY LOGS BEFORE NOW() - INTERVAL 3 DAY", on)
     await ask("PURGE BINARY LOGS BEFORE '9999-12-31T23:59:59-14:00'", session(source, "admin"))
-    assert source.purges[-1] < 253402300800
+    assert source.administration.purges[-1] < 253402300800
 
 
 async def test_show_grants_lists_the_current_users_privileges() -> None:
