@@ -16,7 +16,7 @@ from kingbus.mysql.binlog.event_types import EventType as Type
 from kingbus.mysql.binlog.events import RotateEvent
 from kingbus.mysql.binlog.header import FLAG_ARTIFICIAL_EVENT, EventHeader
 from kingbus.mysql.protocol.programs import ClientProgram
-from kingbus.relay.filtering import packet_buffer as open_transaction
+from kingbus.relay.filtering import packet_buffer
 from kingbus.relay.replicas.dump import dump
 from tests.support.archived_node import ArchivedNode, small_chunks
 from tests.support.relay_logs import UUID_A, BinlogFile, gtids
@@ -130,7 +130,7 @@ async def test_large_table_maps_are_repeated_up_to_a_limit(monkeypatch, tables):
     request = by_position(NAME, file.events[-3].start, **LIBRARY, tables=tables and TablePatterns.parse(tables))
     assert [row for row, _ in decode((await node.dump(request)).events)] == ["a:3"]
 
-    monkeypatch.setattr(open_transaction, "TABLE_MAPS_BYTES_MAX", 2 << 20)
+    monkeypatch.setattr(packet_buffer, "TABLE_MAPS_BYTES_MAX", 2 << 20)
     replica = await node.dump(request)
     assert replica.refusal.code == 1236
     assert "Start at the beginning of its transaction" in replica.refusal.message
