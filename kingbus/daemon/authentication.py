@@ -7,6 +7,7 @@ the Raft log as that peer.
 
 import json
 from collections.abc import Awaitable, Callable
+from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 import trio
@@ -34,6 +35,7 @@ AUTH_REQUIREMENT_WAIT_SECONDS_MAX: Final = 5.0
 """How long an API request waits for a new member to learn whether credentials are required."""
 
 
+@dataclass(eq=False, repr=False)
 class ClusterAuthRequirementTracker:
     """Finds out which credentials the admin API must require, from the Raft log or, while this member's log is
     outdated, from the other members.
@@ -43,26 +45,18 @@ class ClusterAuthRequirementTracker:
     `next_change` returns an event that is set when the Raft state changes; without one, the state is polled.
     """
 
-    def __init__(
-        self,
-        view: ClusterView,
-        *,
-        member_id: int,
-        is_open: bool,
-        has_joined: bool,
-        foreseen: Cluster | None,
-        call: Callable[[int, str], Awaitable[CallReply]],
-        is_far_behind: Callable[[], bool] = lambda: False,
-        next_change: Callable[[], trio.Event | None] = lambda: None,
-    ) -> None:
-        self._view = view
-        self._id = member_id
-        self._configured = Authentication(required=not is_open)
-        self._has_joined = has_joined
-        self._foreseen = foreseen
-        self._call = call
-        self._is_far_behind = is_far_behind
-        self._next_change = next_change
+    view: ClusterView
+    _: KW_ONLY
+    member_id: int
+    is_open: bool
+    has_joined: bool
+    foreseen: Cluster | None
+    call: Callable[[int, str], Awaitable[CallReply]]
+    is_far_behind: Callable[[], bool] = lambda: False
+    next_change: Callable[[], trio.Event | None] = lambda: None
+
+    def __post_init__(self) -> None:
+        self._configured = Authentication(required=not self.is_open)
         self._heard = (0, Authentication())
         """The newest answer from another member: the Raft index that the member had applied, and the admin API
         credentials required at that index.
@@ -90,10 +84,10 @@ class ClusterAuthRequirementTracker:
 
         Return None until this member has applied the Raft entry with its own attributes, on which the settings build.
         """
-        state = self._view.state()
-        if self._id not in state.members:
+        state = self.view.state()
+        if self.member_id not in state.members:
             return None
-        return build_auth_announcement(self._id, self._configured, state.members, self._member_ids())
+        return build_auth_announcement(self.member_id, self._configured, state.members, self._member_ids())
 
     def latest_required_credentials(self) -> tuple[int, Authentication]:
         """Return the newest known setting of which credentials the admin API requires, with the Raft index at which
@@ -101,9 +95,9 @@ class ClusterAuthRequirementTracker:
 
         The setting comes from this member's own state, or from a peer that has applied more of the Raft log.
         """
-        if self._heard[0] > self._view.applied():
+        if self._heard[0] > self.view.applied():
             return self._heard
-        return self._view.applied(), derive_cluster_authentication(self._view.state().members, self._member_ids())
+        return self.view.applied(), derive_cluster_authentication(self.view.state().members, self._member_ids())
 
     async def wait_for_required_credentials(self) -> Authentication:
         """Return the credentials that the cluster requires for admin API requests.
@@ -136,9 +130,9 @@ class ClusterAuthRequirementTracker:
         """
         was_required = False
         while True:
-            changed = self._next_change()
+            changed = self.next_change()
             is_open = not self._configured.required
-            is_behind = self._view.is_behind() or self._is_far_behind()
+            is_behind = self.view.is_behind() or self.is_far_behind()
             asks = is_open and (not self._has_answer or is_behind)
             if asks:
                 await run_for_each(self._other_members(), self._ask_peer_for_auth_settings)
@@ -154,7 +148,7 @@ class ClusterAuthRequirementTracker:
     async def _ask_peer_for_auth_settings(self, member: Member) -> None:
         try:
             with trio.fail_after(PEER_CALL_SECONDS_MAX):
-                reply = await self._call(member.id, AUTH_CALL_METHOD)
+                reply = await self.call(member.id, AUTH_CALL_METHOD)
         except KingbusError, trio.TooSlowError:
             return
         if reply.status == 200:
@@ -169,13 +163,13 @@ class ClusterAuthRequirementTracker:
         self._news = trio.Event()
 
     def _member_ids(self) -> set[int]:
-        return {each.id for each in self._view.cluster()}
+        return {each.id for each in self.view.cluster()}
 
     def _other_members(self) -> list[Member]:
-        cluster, foreseen = self._view.cluster(), self._foreseen
+        cluster, foreseen = self.view.cluster(), self.foreseen
         if foreseen is not None and foreseen.index > cluster.index:
             cluster = foreseen
-        return [each for each in cluster if each.id != self._id]
+        return [each for each in cluster if each.id != self.member_id]
 
     @property
     def _is_auth_requirement_undecided(self) -> bool:
@@ -186,7 +180,7 @@ class ClusterAuthRequirementTracker:
         """
         if not self._is_auth_requirement_current:
             return True
-        announced = self._view.state().members
+        announced = self.view.state().members
         return not self.latest_required_credentials()[1].required and any(
             self._requires_credentials.get(each.id)
             and not (each.id in announced and announced[each.id].HasField("authentication"))
@@ -202,8 +196,8 @@ class ClusterAuthRequirementTracker:
         """
         if self._has_answer or not self._other_members():
             return True
-        if self._is_far_behind():
+        if self.is_far_behind():
             return False
-        if self._id in self._view.state().members:
+        if self.member_id in self.view.state().members:
             return True
-        return not self._has_joined and not self._view.is_behind()
+        return not self.has_joined and not self.view.is_behind()

@@ -26,11 +26,8 @@ _log = log.get_logger("daemon")
 
 SUFFICIENT_CORES: Final = 1.0
 """The event loop alone can use up a smaller quota, and commits then wait for the rest of each period."""
-
 _LOOK_SECONDS: Final = 2.0
-
 _TELL_SECONDS_MAX: Final = 10.0
-
 _LIMITS_SECONDS: Final = 30.0
 
 
@@ -53,13 +50,15 @@ def find_harmful_limit(before: Sequence[CpuLimit], now: Sequence[CpuLimit], *, i
     return None
 
 
+@dataclass(eq=False, repr=False)
 class CpuReporter:
     """Puts this node's lack of CPU time into the status, the metrics and the log, and tells its peers."""
 
-    def __init__(self, transport: Transport, peers: Callable[[], Iterable[int]], runner: BlockingCallRunner) -> None:
-        self._transport = transport
-        self._peers = peers
-        self._runner = runner
+    transport: Transport
+    peers: Callable[[], Iterable[int]]
+    runner: BlockingCallRunner
+
+    def __post_init__(self) -> None:
         self._limit: CpuLimit | None = None
 
     async def run(self) -> None:
@@ -75,18 +74,18 @@ class CpuReporter:
                 _log.info("this node gets enough CPU time again")
             was_starved = is_starved
             if trio.current_time() >= read_at or self._limit or (is_starved and limits):
-                before, limits = limits, await self._runner(read_cpu_limits)
+                before, limits = limits, await self.runner(read_cpu_limits)
                 self._limit = find_harmful_limit(before, limits, is_starved=is_starved)
                 read_at = trio.current_time() + _LIMITS_SECONDS
             # Tell the peers early, because a badly starved node soon loses its connections.
             if meter.is_starved or has_told:
                 has_told = meter.is_starved
-                await run_for_each(self._peers(), partial(self._tell, note=b"" if has_told else STARVATION_ENDED))
+                await run_for_each(self.peers(), partial(self._tell, note=b"" if has_told else STARVATION_ENDED))
             await trio.sleep_until(next_aligned_wakeup_time(_LOOK_SECONDS))
 
     async def _tell(self, member_id: int, note: bytes) -> None:
         with suppress(KingbusError):
-            await self._transport.call(
+            await self.transport.call(
                 member_id, STARVATION_RPC_METHOD, note, timeout=_TELL_SECONDS_MAX, repeatable=True
             )
 

@@ -6,7 +6,7 @@ the log. This module must not depend on the decisions that are made from these n
 """
 
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus.base.threads import BlockingCallRunner
@@ -24,24 +24,24 @@ disk budget divided by this number.
 """
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class NodeDiskUsageTracker:
     """Tracks how much of `reserve-data-size` the node's Raft log and RocksDB index use, so that old binlog files are
     purged in time. Implements `relay.retention.purger.DiskUsageMeter`.
     """
 
-    def __init__(
-        self, *, store: RaftLogStore, database: StateStore, runner: BlockingCallRunner, exceeds: bool = False
-    ) -> None:
+    store: RaftLogStore
+    database: StateStore
+    runner: BlockingCallRunner
+    exceeds: bool = False
+
+    def __post_init__(self) -> None:
         """Start tracking the disk usage.
 
         With `exceeds`, the log may grow beyond `reserve-data-size` when only the source's current binlog file is left,
         which cannot be purged.
         """
-        self._store = store
-        self._database = database
-        self._runner = runner
-        self._exceeds = exceeds
-        self._share = compute_rocksdb_disk_budget(store.reserve_bytes)
+        self._share = compute_rocksdb_disk_budget(self.store.reserve_bytes)
         self._most = 0.0
         self._is_catching_up = False
         # When this member finishes catching up with the leader, this records the first Raft index and the size in bytes
@@ -55,8 +55,8 @@ class NodeDiskUsageTracker:
         log files are not preallocated.
         """
         self._is_catching_up = is_on
-        self._store.preallocates = not is_on
-        starts, sizes = self._store.segment_sizes()
+        self.store.preallocates = not is_on
+        starts, sizes = self.store.segment_sizes()
         self._caught_up_at = starts[-1], sizes[-1]
 
     def _temporary_catch_up_bytes(self, usage: NodeDiskUsage) -> int:
@@ -69,7 +69,7 @@ class NodeDiskUsageTracker:
         """
         if self._is_catching_up:
             return sum(usage.sizes)
-        if self._caught_up_at is None or not self._store.has_room(0):
+        if self._caught_up_at is None or not self.store.has_room(0):
             return 0
         start, size = self._caught_up_at
         left = usage.segment_bytes - max(0, usage.original_bytes_from_index(start) - size)
@@ -80,7 +80,7 @@ class NodeDiskUsageTracker:
 
     def get_disk_usage(self) -> NodeDiskUsage:
         """Return the current disk usage of the log and the index."""
-        store = self._store
+        store = self.store
         starts, sizes = store.segment_sizes()
         usage = NodeDiskUsage(
             segment_first_indexes=starts,
@@ -108,18 +108,18 @@ class NodeDiskUsageTracker:
         The callback `only_open_left` says whether no binlog file is left to purge. In that case, with
         `reserve-overflow: exceed`, the budget may be exceeded and the result is False.
         """
-        if self._store.has_room(pending_bytes):
+        if self.store.has_room(pending_bytes):
             return False
         # The pending entries may close the open file, so only a few may go beyond the budget.
-        is_little = pending_bytes <= self._store.segment_bytes
-        return not (self._exceeds and is_little and only_open_left())
+        is_little = pending_bytes <= self.store.segment_bytes
+        return not (self.exceeds and is_little and only_open_left())
 
     async def measure_index_database_size(self) -> None:
         """Measure the size of the RocksDB index on disk, and update the index's share of `reserve-data-size`. Call this
         about once a second.
         """
         try:
-            taken = await self._runner(self._database.disk_bytes)
+            taken = await self.runner(self.database.disk_bytes)
         except OSError:
             # Skip this measurement of the index's size. A real disk problem will be reported by the next write to the
             # Raft log.
@@ -127,4 +127,4 @@ class NodeDiskUsageTracker:
         # While this member catches up with the leader, use the index's current size instead of its peak size. The burst
         # of writes causes a peak that normal operation never reaches.
         self._most = max(float(taken), 0.0 if self._is_catching_up else self._most * PEAK_INDEX_SIZE_DECAY_FACTOR)
-        self._store.index_bytes = max(self._share, int(self._most) + self._share // INDEX_HEADROOM_DIVISOR)
+        self.store.index_bytes = max(self._share, int(self._most) + self._share // INDEX_HEADROOM_DIVISOR)

@@ -7,6 +7,7 @@ that it does not accept old passwords after a restart either.
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 import trio
@@ -32,6 +33,7 @@ LOGIN_RECHECK_SECONDS: Final = 0.05
 RAFT_LAG_POLL_SECONDS: Final = 0.5
 
 
+@dataclass(eq=False, repr=False)
 class OutdatedAccountsLoginGate:
     """Delays MySQL logins while this member lags behind the Raft log, so that a dropped user or an old password is not
     accepted.
@@ -40,23 +42,17 @@ class OutdatedAccountsLoginGate:
     applying Raft entries.
     """
 
-    def __init__(
-        self,
-        node: RaftDriver,
-        view: ClusterView,
-        directory: DataDirectory,
-        *,
-        runner: BlockingCallRunner,
-        is_disk_full: Callable[[], bool],
-    ) -> None:
-        self._node = node
-        self._view = view
-        self._directory = directory
-        self._runner = runner
-        self._is_disk_full = is_disk_full
-        self._path = directory.path / LOGIN_BARRIER_INDEX_FILE
+    node: RaftDriver
+    view: ClusterView
+    directory: DataDirectory
+    _: KW_ONLY
+    runner: BlockingCallRunner
+    is_disk_full: Callable[[], bool]
+
+    def __post_init__(self) -> None:
+        self._path = self.directory.path / LOGIN_BARRIER_INDEX_FILE
         self._started: float | None = None
-        self._stored = node.status().committed
+        self._stored = self.node.status().committed
         self._noted = 0
         with suppress(OSError, ValueError):
             self._noted = int(self._path.read_bytes())
@@ -77,7 +73,7 @@ class OutdatedAccountsLoginGate:
         """Return whether this member has fallen far behind the Raft leader, and has not yet applied all the entries
         that it missed.
         """
-        node = self._node
+        node = self.node
         if node.leadership.is_ready:
             # A leader never waits for missed Raft entries. After a recovery with `force-new-cluster`, entries that the
             # old cluster had committed would never arrive.
@@ -89,10 +85,10 @@ class OutdatedAccountsLoginGate:
         return node.applied < self._needed
 
     def _are_accounts_outdated(self) -> bool:
-        node = self._node
+        node = self.node
         if self.is_far_behind_leader() or self._lacks_entries_before_join():
             return True
-        if self._is_disk_full() or node.leadership.is_ready:
+        if self.is_disk_full() or node.leadership.is_ready:
             return False
         missed = node.lag.missed if node.status().leader_id else 0
         return node.applied < max(self._stored, missed)
@@ -102,13 +98,13 @@ class OutdatedAccountsLoginGate:
 
         The entry in which a member first publishes its attributes follows all such entries, so it serves as the marker.
         """
-        node, announced = self._node, self._view.state().members
+        node, announced = self.node, self.view.state().members
         if node.member_id in announced or node.leadership.is_ready or node.lag.was_answered:
             return node.is_behind_known_membership
         return bool(announced) or node.is_behind_known_membership
 
     def _is_in_startup_login_delay(self) -> bool:
-        if self._node.lag.was_answered or not self._view.other_members():
+        if self.node.lag.was_answered or not self.view.other_members():
             return False
         return self._started is None or trio.current_time() < self._started + STARTUP_LOGIN_DELAY_SECONDS
 
@@ -120,14 +116,14 @@ class OutdatedAccountsLoginGate:
         """
         self._started = trio.current_time()
         while True:
-            changed = self._node.next_change()
+            changed = self.node.next_change()
             if is_behind := self.is_far_behind_leader():
                 needed = self._needed
-                if self._noted <= self._node.status().last_index < needed:
+                if self._noted <= self.node.status().last_index < needed:
                     with suppress(DiskFullError):
-                        await self._runner(self._directory.write_file, LOGIN_BARRIER_INDEX_FILE, b"%d" % needed)
+                        await self.runner(self.directory.write_file, LOGIN_BARRIER_INDEX_FILE, b"%d" % needed)
                         self._noted = needed
             elif self._noted:
-                await self._runner(lambda: self._path.unlink(missing_ok=True))
+                await self.runner(lambda: self._path.unlink(missing_ok=True))
                 self._noted = 0
             await sleep_until_changed(None if is_behind else changed, RAFT_LAG_POLL_SECONDS)

@@ -8,7 +8,7 @@ but no such number keeps using the cluster id.
 
 import secrets
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 import trio
@@ -33,25 +33,25 @@ def draw_log_id() -> int:
     return UNNUMBERED_LOG_ID + 1 + secrets.randbits(63)
 
 
+@dataclass(eq=False, repr=False)
 class LogId:
     """The id of this node's log. It is kept in the identity file too, so that it is known without the database."""
 
-    def __init__(self, directory: DataDirectory, state: Callable[[], RelayState], runner: ThreadRunner) -> None:
-        self._directory = directory
-        self._state = state
-        self._runner = runner
+    directory: DataDirectory
+    state: Callable[[], RelayState]
+    runner: ThreadRunner
 
     def get(self) -> int:
         """Return the id, or 0 while a log that an older version began has not shown it."""
-        state, identity = self._state(), self._directory.identity
+        state, identity = self.state(), self.directory.identity
         assert identity is not None
         return state.drawn_identity or identity.log_id or (UNNUMBERED_LOG_ID if state.has_final_server_ids else 0)
 
     async def store(self) -> None:
         """Add the id to an identity file that lacks it."""
-        identity = self._directory.identity
+        identity = self.directory.identity
         if identity is not None and identity.log_id != self.get():
-            await self._runner(self._directory.replace_identity, replace(identity, log_id=self.get()))
+            await self.runner(self.directory.replace_identity, replace(identity, log_id=self.get()))
 
 
 class ServerIdentityGenerator:

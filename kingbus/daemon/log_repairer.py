@@ -8,7 +8,7 @@ import struct
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
 from typing import Final
 
@@ -34,32 +34,25 @@ from kingbus.transport.transport import Transport
 _log = log.get_logger("daemon")
 
 LOG_DAMAGE_POLL_SECONDS: Final = 1.0
-
 REPAIR_BACKOFF_SECONDS: Final = (2.0, 120.0)
-
 SEGMENT_CHECK_INTERVAL_SECONDS: Final = 600.0
 """The interval at which the headers and footers of all Raft log segment files are checked for corruption. Each check
 also makes readers verify the checksums of entries again.
 """
-
 REPAIR_SCAN_PAUSE_SECONDS: Final = 0.002
 """The pause after each MiB while a damaged log file is scanned for repair, so that the scan does not delay commits."""
 
 FETCH_ENTRIES_RPC_METHOD: Final = "entries"
-
 FETCH_ENTRIES_RPC_SECONDS_MAX: Final = 5.0
-
 ENTRIES_PER_REPLY_MAX: Final = 1024
 """The maximum number of Raft entries sent in one reply to a member that repairs its log. The entries' headers then fill
 at most half of the reply, so only a single large entry needs several replies.
 """
-
 REPLIES_PER_FETCH_MAX: Final = 65
 
 # A peer's request for Raft entries has three fields: the first index, the index after the last, and the byte offset at
 # which to resume a long answer.
 _REQUEST_STRUCT = struct.Struct("<QQQ")
-
 # In a reply to a peer, each Raft entry is preceded by this header: term, index, entry type, data length and CRC32.
 _ENTRY_HEADER_STRUCT = struct.Struct("<QQBII")
 
@@ -77,6 +70,7 @@ class _RepairRetrySchedule:
     backoff: ExponentialBackoff = field(default_factory=lambda: ExponentialBackoff(*REPAIR_BACKOFF_SECONDS))
 
 
+@dataclass(eq=False, repr=False)
 class LogSegmentRepairer:
     """Repairs corrupt segment files of the Raft log with entries fetched from other members. The caller must run `run`
     as a background task.
@@ -85,18 +79,13 @@ class LogSegmentRepairer:
     cluster's event journal.
     """
 
-    def __init__(
-        self,
-        store: RaftLogStore,
-        peers: PeerRaftEntryExchange,
-        *,
-        wake_writer: Callable[[], None],
-        record: Callable[[str], None],
-    ) -> None:
-        self._store = store
-        self._peers = peers
-        self._wake_writer = wake_writer
-        self._record = record
+    store: RaftLogStore
+    peers: PeerRaftEntryExchange
+    _: KW_ONLY
+    wake_writer: Callable[[], None]
+    record: Callable[[str], None]
+
+    def __post_init__(self) -> None:
         self._runner = BlockingCallRunner(1)
         self._work = trio.Event()
 
@@ -104,7 +93,7 @@ class LogSegmentRepairer:
         """Repair each Raft log file in which a reader has found corruption, retrying failed repairs later. Also check
         the headers and footers of all log files periodically. Runs until cancelled.
         """
-        damages, token = self._store.damages, trio.lowlevel.current_trio_token()
+        damages, token = self.store.damages, trio.lowlevel.current_trio_token()
         damages.wake = partial(token.run_sync_soon, self._wake_repair_task)
         retries: dict[SegmentDamage, _RepairRetrySchedule] = {}
         patrol_at = trio.current_time() + SEGMENT_CHECK_INTERVAL_SECONDS
@@ -113,12 +102,12 @@ class LogSegmentRepairer:
                 self._work = trio.Event()
                 if trio.current_time() >= patrol_at:
                     patrol_at = trio.current_time() + SEGMENT_CHECK_INTERVAL_SECONDS
-                    self._store.reset_checksum_verification()
-                    await self._runner(self._store.verify_segment_headers_and_footers)
+                    self.store.reset_checksum_verification()
+                    await self._runner(self.store.verify_segment_headers_and_footers)
                 retries = {each: retries.get(each) or _RepairRetrySchedule() for each in damages.all()}
                 for damage, retry in retries.items():
-                    if all(each is not damage.segment for each, _ in self._store.list_closed_segments()):
-                        self._wake_writer()
+                    if all(each is not damage.segment for each, _ in self.store.list_closed_segments()):
+                        self.wake_writer()
                     elif await self._is_repair_retry_due(retry):
                         await self._try_segment_repair(damage, retry)
                 with trio.move_on_at(next_aligned_wakeup_time(LOG_DAMAGE_POLL_SECONDS) if retries else patrol_at):
@@ -134,12 +123,12 @@ class LogSegmentRepairer:
             return True
         return bool(
             retry.missing_entry_index
-            and await self._peers.fetch_entries_from_peers(retry.missing_entry_index, retry.missing_entry_index + 1)
+            and await self.peers.fetch_entries_from_peers(retry.missing_entry_index, retry.missing_entry_index + 1)
         )
 
     async def _try_segment_repair(self, damage: SegmentDamage, retry: _RepairRetrySchedule) -> None:
         def fetch(lo: int, hi: int) -> list[Entry]:
-            if entries := trio.from_thread.run(self._peers.fetch_entries_from_peers, lo, hi):
+            if entries := trio.from_thread.run(self.peers.fetch_entries_from_peers, lo, hi):
                 return entries
             retry.missing_entry_index = lo
             raise StorageError(f"no other member has sent Raft entry {lo}, which the repair needs")
@@ -147,7 +136,7 @@ class LogSegmentRepairer:
         retry.missing_entry_index = 0
         try:
             done = await self._runner(
-                repair_segment_from_peer, self._store, damage.segment, fetch, head_bytes, _pause_repair_scan
+                repair_segment_from_peer, self.store, damage.segment, fetch, head_bytes, _pause_repair_scan
             )
         except KingbusError as error:
             if str(error) != damage.repair_failure_reason:
@@ -162,11 +151,11 @@ class LogSegmentRepairer:
             )
             # Allow reads of the damaged log file again, because the failed attempt may have repaired a part of the
             # file.
-            self._store.damages.clear_failed_reads()
+            self.store.damages.clear_failed_reads()
             return
         if done is not None:
             _log.warning("the log was repaired", path=done.path, how=done.what, fetched=done.entries)
-            self._record(f"repaired its log: {done.path.name}: {done.what}")
+            self.record(f"repaired its log: {done.path.name}: {done.what}")
         else:
             # A reader reported damage, but the repair found none. Pause, so that repeated reports of the same read
             # error cause no busy loop.
@@ -178,16 +167,18 @@ def _pause_repair_scan() -> None:
     time.sleep(REPAIR_SCAN_PAUSE_SECONDS)
 
 
+@dataclass(eq=False, repr=False)
 class PeerRaftEntryExchange:
     """Exchanges committed Raft log entries with peers, so that a member can repair its damaged log."""
 
-    def __init__(self, store: RaftLogStore, transport: Transport, view: ClusterView) -> None:
-        self._store = store
-        self._transport = transport
-        self._view = view
+    store: RaftLogStore
+    transport: Transport
+    view: ClusterView
+
+    def __post_init__(self) -> None:
         self._runner = BlockingCallRunner(1)
         self._last_helper = 0
-        transport.register(FETCH_ENTRIES_RPC_METHOD, self._handle_entries_request)
+        self.transport.register(FETCH_ENTRIES_RPC_METHOD, self._handle_entries_request)
 
     async def fetch_entries_from_peers(self, lo: int, hi: int) -> list[Entry]:
         """Fetch the entries `lo` to `hi - 1`, or a prefix of them, from any member that has them.
@@ -196,7 +187,7 @@ class PeerRaftEntryExchange:
         """
         # Take the list of peers from the transport layer, because the damaged log may keep this member from applying
         # recent membership changes.
-        members, up = self._transport.peer_names(), self._view.connected_member_ids()
+        members, up = self.transport.peer_names(), self.view.connected_member_ids()
         for member in sorted(members, key=lambda each: (each not in up, each != self._last_helper)):
             with suppress(KingbusError, ValueError, struct.error):
                 if entries := _decode_raft_entries(await self._request_entries_from_peer(member, lo, hi)):
@@ -208,7 +199,7 @@ class PeerRaftEntryExchange:
         answer = bytearray()
         for _ in range(REPLIES_PER_FETCH_MAX):
             request = _REQUEST_STRUCT.pack(lo, hi, len(answer))
-            reply = await self._transport.call(
+            reply = await self.transport.call(
                 member, FETCH_ENTRIES_RPC_METHOD, request, FETCH_ENTRIES_RPC_SECONDS_MAX, repeatable=True
             )
             if reply.status != 200:
@@ -222,7 +213,7 @@ class PeerRaftEntryExchange:
         if len(body) != _REQUEST_STRUCT.size:
             raise CallRefusedError(400, "the request for Raft log entries is malformed")
         lo, hi, offset = _REQUEST_STRUCT.unpack(body)
-        committed = max(self._view.applied(), self._store.initial_state()[0].commit)
+        committed = max(self.view.applied(), self.store.initial_state()[0].commit)
         try:
             answer = await self._runner(
                 self._read_and_encode_entries, lo, min(hi, lo + ENTRIES_PER_REPLY_MAX, committed + 1)
@@ -232,7 +223,7 @@ class PeerRaftEntryExchange:
         return answer[offset : offset + BODY_BYTES_MAX]
 
     def _read_and_encode_entries(self, lo: int, hi: int) -> bytes:
-        entries = self._store.read_entries_until_damage(lo, hi, BODY_BYTES_MAX // 2)
+        entries = self.store.read_entries_until_damage(lo, hi, BODY_BYTES_MAX // 2)
         return b"".join(
             _ENTRY_HEADER_STRUCT.pack(each.term, each.index, each.type, len(each.data), crc32(each.data)) + each.data
             for each in entries

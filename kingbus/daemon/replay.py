@@ -5,6 +5,7 @@ used up, the member starts no new log file until it has applied and packed the e
 only for its own work that can make progress, so it never waits for ever.
 """
 
+from dataclasses import dataclass
 from typing import Final
 
 from kingbus.base.tasks import sleep_until_changed
@@ -21,25 +22,23 @@ segment, its packed copy, and one for the growth of the index database.
 """
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class CatchUpThrottle:
     """Delays writes to the Raft log that would exceed `reserve-data-size` while this member catches up with the leader.
 
     The caller must run `run` as a background task.
     """
 
-    def __init__(
-        self, *, node: RaftDriver, store: RaftLogStore, disk: NodeDiskUsageTracker, packer: PackingTask
-    ) -> None:
-        self._node = node
-        self._store = store
-        self._disk = disk
-        self._packer = packer
+    node: RaftDriver
+    store: RaftLogStore
+    disk: NodeDiskUsageTracker
+    packer: PackingTask
 
     def must_wait(self, size: int) -> bool:
         """Return whether appending `size` bytes to the Raft log must wait, because disk space is short and pending
         purges or packing will soon free some.
         """
-        node, store = self._node, self._store
+        node, store = self.node, self.store
         self._is_catching_up_with_leader()
         if store.unused_disk_budget_bytes - size >= UNTHROTTLED_FREE_SEGMENTS_MIN * store.segment_bytes:
             return False
@@ -52,9 +51,9 @@ class CatchUpThrottle:
             # Do not delay the write. This member is not working through a backlog, so a commit at the source may be
             # waiting for this Raft entry.
             return False
-        if self._packer.is_catching_up:
-            self._packer.request_urgent_packing()
-            if self._packer.will_packing_free_space():
+        if self.packer.is_catching_up:
+            self.packer.request_urgent_packing()
+            if self.packer.will_packing_free_space():
                 return True
         return node.unapplied_entry_count > 0 or node.is_to_be_cut
 
@@ -62,25 +61,25 @@ class CatchUpThrottle:
         """Detect when this member starts and finishes catching up with the Raft leader, and tell the disk space
         accounting and the packer, which behave differently during a catch-up. Runs until cancelled.
         """
-        node, packer = self._node, self._packer
+        node, packer = self.node, self.packer
         while True:
             changed = node.next_change()
             if not self._is_catching_up_with_leader() and packer.is_catching_up:
-                await self._disk.measure_index_database_size()
+                await self.disk.measure_index_database_size()
                 has_all = node.lag.now().has_caught_up and not node.intake.waiting
                 if has_all and not packer.will_packing_free_space():
                     self._set_catching_up(is_on=False)
             await sleep_until_changed(None if packer.is_catching_up else changed, CATCH_UP_POLL_SECONDS)
 
     def _is_catching_up_with_leader(self) -> bool:
-        node = self._node
+        node = self.node
         is_behind = node.known_commit - node.applied > CATCHING_UP_THRESHOLD_ENTRIES or node.is_behind_known_membership
         if not is_behind or node.leadership.is_ready:
             return False
-        if not self._packer.is_catching_up:
+        if not self.packer.is_catching_up:
             self._set_catching_up(is_on=True)
         return True
 
     def _set_catching_up(self, *, is_on: bool) -> None:
-        self._packer.is_catching_up = is_on
-        self._disk.set_catching_up(is_on=is_on)
+        self.packer.is_catching_up = is_on
+        self.disk.set_catching_up(is_on=is_on)

@@ -32,15 +32,11 @@ ReconcileStep = Callable[[], Awaitable[None]]
 _log = log.get_logger("daemon")
 
 TASK_RESTART_DELAY_SECONDS_MIN: Final = 1.0
-
 TASK_RESTART_DELAY_SECONDS_MAX: Final = 30.0
-
 TASK_FAILURE_CLEAR_SECONDS: Final = 15.0
 """`kingbus status` stops reporting a failed background task once the task has run for this long since its restart."""
-
 BACKOFF_RESET_SECONDS: Final = 300.0
 """Once a background task has run this long without a failure, its restart delay is reset to the minimum."""
-
 FAILURE_REASON_CHARACTERS_MAX: Final = 200
 
 _FATAL_MODULE_PREFIXES: Final = (

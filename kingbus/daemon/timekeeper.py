@@ -7,6 +7,7 @@ only it deletes anything.
 import math
 import time
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
 from typing import Final
 
 import trio
@@ -29,40 +30,32 @@ SAVE_INTERVAL_SECONDS: Final = 60.0
 """A restart loses at most this much of the proven time. It must stay well below `RESTART_SECONDS_MAX`."""
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class Timekeeper:
     """Supplies the proven time of a node. Call `load` first, and keep `run` running.
 
     `sources` returns the present Unix time of each connected source, and `clock` that of this node.
     """
 
-    def __init__(
-        self,
-        *,
-        node: RaftDriver,
-        relays: RelayStateMachine,
-        directory: DataDirectory,
-        runner: ThreadRunner,
-        sources: Callable[[], Iterable[float]],
-        clock: Callable[[], float] = time.time,
-        proven: ProvenClock | None = None,
-    ) -> None:
-        self._node = node
-        self._relays = relays
-        self._directory = directory
-        self._runner = runner
-        self._sources = sources
-        self._clock = clock
-        self._proven = proven or ProvenClock()
+    node: RaftDriver
+    relays: RelayStateMachine
+    directory: DataDirectory
+    runner: ThreadRunner
+    sources: Callable[[], Iterable[float]]
+    clock: Callable[[], float] = time.time
+    proven: ProvenClock = field(default_factory=ProvenClock)
+
+    def __post_init__(self) -> None:
         self._has_gap = False
         self._saved_at = -math.inf
 
     def now(self) -> float:
         """Return the proven Unix time, or 0 while the node has neither a saved time nor a binlog file."""
-        return self._proven.now(self._clock(), trio.current_time())
+        return self.proven.now(self.clock(), trio.current_time())
 
     async def load(self) -> None:
         """Go on from the saved time or, without one, from the log's."""
-        saved, arrival = await self._runner(self._read), self._find_last_arrival()
+        saved, arrival = await self.runner(self._read), self._find_last_arrival()
         if not saved or saved < arrival <= saved + SAVE_INTERVAL_SECONDS + CLOCK_POLL_SECONDS:
             saved = arrival
         self._resume(saved)
@@ -74,14 +67,14 @@ class Timekeeper:
 
     async def step(self) -> None:
         """Compare the clocks, and save the proven time if that is due."""
-        if not self._proven.is_known:
+        if not self.proven.is_known:
             self._resume(self._find_last_arrival())
-        if not self._proven.is_known:
+        if not self.proven.is_known:
             return
-        clock, steady, differences = self._clock(), trio.current_time(), list_clock_differences(self._node)
+        clock, steady, differences = self.clock(), trio.current_time(), list_clock_differences(self.node)
         # The first time that this node knew may have come from its own wrong clock, by way of the log.
-        self._proven.limit(clock + find_clock_correction(differences), steady)
-        self._proven.confirm(self._find_witnessed_time(clock, differences), clock, steady)
+        self.proven.limit(clock + find_clock_correction(differences), steady)
+        self.proven.confirm(self._find_witnessed_time(clock, differences), clock, steady)
         self._log_change_of_gap()
         if trio.current_time() >= self._saved_at + SAVE_INTERVAL_SECONDS:
             self._saved_at = trio.current_time()
@@ -89,25 +82,25 @@ class Timekeeper:
 
     def _find_last_arrival(self) -> int:
         """Return when the log's last event arrived, or 0. Files that 0.1.0 received have only their events' times."""
-        newest = (row for each in self._relays.channels.values() for row in each.state.files[-1:])
+        newest = (row for each in self.relays.channels.values() for row in each.state.files[-1:])
         return max((row.last_received or row.last_time for row in newest), default=0)
 
     def _resume(self, last_known: int) -> None:
         if last_known:
-            self._proven.resume(last_known, self._clock(), trio.current_time())
+            self.proven.resume(last_known, self.clock(), trio.current_time())
 
     def _find_witnessed_time(self, clock: float, differences: Iterable[float]) -> float | None:
-        if not self._node.leadership.is_ready:
+        if not self.node.leadership.is_ready:
             return None
         return find_witnessed_time(
             clock,
             voters=[clock + each for each in differences],
-            voter_count=len(self._node.cluster.voters),
-            source=max(self._sources(), default=None),
+            voter_count=len(self.node.cluster.voters),
+            source=max(self.sources(), default=None),
         )
 
     def _log_change_of_gap(self) -> None:
-        gap = self._clock() - self.now()
+        gap = self.clock() - self.now()
         has_gap = gap > RESTART_SECONDS_MAX
         if has_gap and not self._has_gap:
             _log.info(
@@ -121,7 +114,7 @@ class Timekeeper:
         self._has_gap = has_gap
 
     def _read(self) -> int:
-        path = self._directory.path / PROVEN_TIME_FILE
+        path = self.directory.path / PROVEN_TIME_FILE
         try:
             saved = int(path.read_bytes())
             return saved if 0 < saved < 1 << 40 else 0
@@ -133,6 +126,6 @@ class Timekeeper:
 
     async def _save(self) -> None:
         try:
-            await self._runner(self._directory.write_file, PROVEN_TIME_FILE, b"%d\n" % self.now())
+            await self.runner(self.directory.write_file, PROVEN_TIME_FILE, b"%d\n" % self.now())
         except StorageError as error:
             _log.debug("the proven time could not be saved", reason=str(error))

@@ -5,7 +5,7 @@ node waits for.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from urllib.parse import parse_qs
 
@@ -51,7 +51,6 @@ _log = log.get_logger("daemon")
 CERTIFICATE_REFRESH_SECONDS = 5.0
 
 WAITING_ROLE = "follower"
-
 _PUBLIC_PATHS = frozenset({"/authority", "/join", "/"})
 
 
@@ -134,21 +133,22 @@ async def _turn_away(stream: trio.SocketStream, _slot: ConnectionSlot | None = N
     await turn_client_away(stream, node_waiting_error())
 
 
+@dataclass(eq=False, repr=False)
 class WaitingApi:
     """An ASGI application. `lineage` is the authority of `cluster-key-file`, if there is one."""
 
-    def __init__(
-        self, node: WaitingNode, access: AccessSettings, *, admin_url: str, lineage: AuthorityLineage | None
-    ) -> None:
-        self._node = node
-        self._access = access
-        self._admin_url = admin_url
-        self._lineage = lineage
-        self._authorize_and_answer = AccessMiddleware(self._answer, access)
+    node: WaitingNode
+    access: AccessSettings
+    _: KW_ONLY
+    admin_url: str
+    lineage: AuthorityLineage | None
+
+    def __post_init__(self) -> None:
+        self._authorize_and_answer = AccessMiddleware(self._answer, self.access)
 
     async def __call__(self, scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:
         path, headers = route_template_for_path(scope["path"]), dict(scope["headers"])
-        is_foreign = bool(self._access.browser_refusal_reason(headers, is_front_page=path == "/"))
+        is_foreign = bool(self.access.browser_refusal_reason(headers, is_front_page=path == "/"))
         if path in HEALTH_PATHS or (path in _PUBLIC_PATHS and not is_foreign):
             await self._answer(scope, receive, send)
         elif not is_foreign and self._needs_accounts(headers.get(b"authorization", b"")):
@@ -159,9 +159,9 @@ class WaitingApi:
     def _needs_accounts(self, authorization: bytes) -> bool:
         """Return whether only the cluster's accounts could judge this caller. A 401 would blame a good password."""
         scheme, _, given = authorization.partition(b" ")
-        if self._access.allows_anonymous or self._access.caller_for_token(given) is not None:
+        if self.access.allows_anonymous or self.access.caller_for_token(given) is not None:
             return False
-        return self._access.token is None or scheme.lower() == b"basic" or b":" in given
+        return self.access.token is None or scheme.lower() == b"basic" or b":" in given
 
     async def _answer(self, scope: AsgiScope, receive: AsgiReceive, send: AsgiSend) -> None:
         path, query = scope["path"], parse_qs(scope["query_string"].decode("latin-1"))
@@ -180,11 +180,11 @@ class WaitingApi:
         await reply(scope, receive, send)
 
     def _refuse(self, code: str = NODE_WAITING) -> Response:
-        wait = self._node.current_wait()
+        wait = self.node.current_wait()
         body = {
             "message": f"no leader: {wait.text}. {wait.action}",
             "code": code,
-            "waiting": {"subject": self._node.name, "text": wait.text, "action": wait.action},
+            "waiting": {"subject": self.node.name, "text": wait.text, "action": wait.action},
         }
         return JSONResponse(portable(body), status_code=503, headers={"kingbus-code": code})
 
@@ -202,7 +202,7 @@ class WaitingApi:
         return routes[path]() if path in routes else None
 
     def _status(self) -> NodeStatusData:
-        node, wait = self._node, self._node.current_wait()
+        node, wait = self.node, self.node.current_wait()
         return NodeStatusData(
             name=node.name,
             id=member_id_text(node.member_id),
@@ -225,7 +225,7 @@ class WaitingApi:
         )
 
     def _members(self) -> list[MemberData] | None:
-        node = self._node
+        node = self.node
         # The founders say nothing about a cluster that has run, and a guard would take them for its members.
         has_run = node.current_wait().kind in {WaitKind.LOST, WaitKind.UNLISTED, WaitKind.ALL_EMPTY}
         if node.founders is None or has_run:
@@ -235,7 +235,7 @@ class WaitingApi:
                 id=member_id_text(each.id),
                 name=each.name,
                 peer_urls=list(each.peer_urls),
-                admin_urls=[self._admin_url] if each.name == node.name else [],
+                admin_urls=[self.admin_url] if each.name == node.name else [],
                 is_learner=False,
                 version=__version__ if each.name == node.name else None,
             )
@@ -245,13 +245,13 @@ class WaitingApi:
     def _cluster(self) -> list[ClusterMemberData] | None:
         if (members := self._members()) is None:
             return None
-        own = self._node.name
+        own = self.node.name
         return [ClusterMemberData(**dict(each), is_leader=False, is_up=each.name == own) for each in members]
 
     def _authority(self) -> AuthorityData | None:
-        if self._lineage is None:
+        if self.lineage is None:
             return None
-        trusted = self._lineage.trusted_authorities
+        trusted = self.lineage.trusted_authorities
         return AuthorityData(
             fingerprint=trusted.authority.fingerprint, certificate=trusted.accepted_authorities_pem(), former=[]
         )

@@ -3,6 +3,7 @@ Also answers the peer's liveness probes.
 """
 
 from collections.abc import Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
 
 import trio
 
@@ -36,26 +37,27 @@ cut the new leader off from a voter just after the election.
 """
 
 
+@dataclass(eq=False, repr=False)
 class LaneReceiver:
     """Reads the Raft messages on one incoming connection from the cluster member `sender` to this member, `receiver`.
     Call `run` only once.
     """
 
-    def __init__(
-        self, connection: Connection, lane: Lane, *, sender: int, receiver: int, link: Link, peers: Mapping[int, Peer]
-    ) -> None:
-        self._connection = connection
-        self._lane = lane
-        self._sender = sender
-        self._receiver = receiver
-        self._link = link
-        self._peers = peers
-        self._buffer = FrameBuffer(APPEND_LIMITS if lane is Lane.APPEND else URGENT_LIMITS)
+    connection: Connection
+    lane: Lane
+    _: KW_ONLY
+    sender: int
+    receiver: int
+    link: Link
+    peers: Mapping[int, Peer]
+
+    def __post_init__(self) -> None:
+        self._buffer = FrameBuffer(APPEND_LIMITS if self.lane is Lane.APPEND else URGENT_LIMITS)
         # The number of bytes that the fast path `_read_and_dispatch_tls_record` could not decode as a single Raft
         # message, and has left in the receive buffer for the general decoder.
         self._undecoded = 0
         self._clock = trio.lowlevel.current_clock().current_time
-        self._silence = link.timings.read
+        self._silence = self.link.timings.read
         self._deadline = self._clock() + self._silence
         self._scope = trio.CancelScope(deadline=self._deadline)
 
@@ -65,7 +67,7 @@ class LaneReceiver:
 
         Raises FrameError if the data is invalid, and trio.TooSlowError if nothing arrives within the read timeout.
         """
-        tls, buffer = self._connection.tls, self._buffer
+        tls, buffer = self.connection.tls, self._buffer
         with self._scope:
             while True:
                 if tls is not None and tls.is_empty and not buffer.pending_bytes:
@@ -75,14 +77,14 @@ class LaneReceiver:
                     if await idle_reads.wait_readable(tls.socket.fileno(), self._read_and_dispatch_tls_record):
                         self._read_and_dispatch_tls_record()
                     count, self._undecoded = self._undecoded, 0
-                elif not (count := await self._connection.receive_into(buffer.space())):
+                elif not (count := await self.connection.receive_into(buffer.space())):
                     if buffer.pending_bytes:
                         raise FrameError("the connection ended while a frame from the peer was only partly received")
                     return
                 if count and not await self._dispatch_received_frames(count):
                     continue
-                if self._lane is Lane.APPEND:
-                    await self._link.events.wait_room()
+                if self.lane is Lane.APPEND:
+                    await self.link.events.wait_room()
                     if (now := self._clock()) + self._silence > self._deadline:
                         self._extend_read_deadline(now)
         raise trio.TooSlowError
@@ -94,7 +96,7 @@ class LaneReceiver:
         Any other record is left in the receive buffer for the general decoder. Returns True if no received data remains
         to be handled.
         """
-        tls = self._connection.tls
+        tls = self.connection.tls
         assert tls is not None
         record = tls.receive_record()
         message = decode_steady(record)
@@ -114,7 +116,7 @@ class LaneReceiver:
         for frame in self._buffer.received(count):
             if frame.type is FrameType.MESSAGE:
                 message = decode_message(frame.body)
-                if message.from_ == self._sender or message.type not in _FORWARDED_MESSAGE_TYPES:
+                if message.from_ == self.sender or message.type not in _FORWARDED_MESSAGE_TYPES:
                     messages.append(message)
             elif frame.type is FrameType.PROBE:
                 probes.append(frame)
@@ -124,26 +126,24 @@ class LaneReceiver:
         return bool(messages)
 
     def _deliver_messages(self, messages: Sequence[Message]) -> None:
-        sender = self._sender
+        sender = self.sender
         for message in messages:
             if message.from_ != sender:
                 raise FrameError(f"member {sender:x} sent a message of {message.from_:x}")
-            if message.to != self._receiver:
+            if message.to != self.receiver:
                 raise FrameError(f"member {sender:x} sent a message for {message.to:x}")
         if messages:
-            self._link.events.receive(messages)
+            self.link.events.receive(messages)
         now = self._clock()
         if now + self._silence > self._deadline:
             self._extend_read_deadline(now)
-        if sender in self._peers:
-            self._peers[sender].facts.last_contact = now
+        if sender in self.peers:
+            self.peers[sender].facts.last_contact = now
 
     def _extend_read_deadline(self, now: float) -> None:
         self._deadline = self._scope.deadline = now + self._silence * _READ_TIMEOUT_SLACK_FACTOR
 
     async def _answer_liveness_probe(self, frame: Frame) -> None:
         probe = parse_body(peer_pb2.Probe(), frame.body)
-        reply = peer_pb2.ProbeReply(number=probe.number, sent_ns=probe.sent_ns, replied_ns=self._link.wall_ns())
-        await self._connection.send(
-            [encode_frame(FrameType.PROBE_REPLY, reply)], stall_seconds=self._link.timings.write
-        )
+        reply = peer_pb2.ProbeReply(number=probe.number, sent_ns=probe.sent_ns, replied_ns=self.link.wall_ns())
+        await self.connection.send([encode_frame(FrameType.PROBE_REPLY, reply)], stall_seconds=self.link.timings.write)

@@ -6,6 +6,7 @@ covers are never applied. This module must not depend on the Raft core, or on wh
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
 
 import trio
 
@@ -20,6 +21,7 @@ Applying takes about 0.1 ms per entry and a few ms per megabyte.
 """
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class StateMachineApplyTask:
     """A background task that applies committed Raft entries to the state machine, in groups that are small enough not
     to block the event loop.
@@ -28,26 +30,16 @@ class StateMachineApplyTask:
     returns how many bytes an entry counts towards the size limit of a group.
     """
 
-    def __init__(
-        self,
-        *,
-        machine: StateMachine,
-        compaction: LogCompaction,
-        applied: Callable[[], int],
-        apply: Callable[[Sequence[Entry]], None],
-        deliver: Callable[[Sequence[Message]], None],
-        weigh: Callable[[Entry], int],
-        room: DiskSpaceWaiter | None = None,
-        gate: BulkCopyMessageFilter | None = None,
-    ) -> None:
-        self._machine = machine
-        self._compaction = compaction
-        self._applied = applied
-        self._apply = apply
-        self._deliver = deliver
-        self._weigh = weigh
-        self._room = room
-        self._gate = gate
+    machine: StateMachine
+    compaction: LogCompaction
+    applied: Callable[[], int]
+    apply: Callable[[Sequence[Entry]], None]
+    deliver: Callable[[Sequence[Message]], None]
+    weigh: Callable[[Entry], int]
+    room: DiskSpaceWaiter | None
+    gate: BulkCopyMessageFilter
+
+    def __post_init__(self) -> None:
         self._queue: deque[Message] = deque()
         self._work = trio.Event()
         self.is_idle = True
@@ -68,16 +60,16 @@ class StateMachineApplyTask:
             await self._finish_postponed_apply_work()
             while self._queue:
                 message = self._queue.popleft()
-                for entries in _split_entries_into_batches(message.entries, self._weigh):
+                for entries in _split_entries_into_batches(message.entries, self.weigh):
                     if entries[0] is not message.entries[0]:
                         await trio.lowlevel.checkpoint()
                         await self._finish_postponed_apply_work()
                     await self._wait_until_state_writable()
-                    if entries[-1].index > self._applied():
-                        self._apply(entries)
+                    if entries[-1].index > self.applied():
+                        self.apply(entries)
                     # Skip entries that an installed snapshot already covers. Then tell the Raft core about the applied
                     # entries before any other task runs, so that no task sees a newer applied index than the core.
-                self._deliver(message.responses)
+                self.deliver(message.responses)
                 await trio.lowlevel.checkpoint()
                 await self._finish_postponed_apply_work()
             self._work, self.is_idle = trio.Event(), True
@@ -86,16 +78,15 @@ class StateMachineApplyTask:
         """Wait until Raft entries may be applied again: the disk must have free space, and the node must not be copying
         a peer's files or installing a snapshot.
         """
-        if self._gate is not None:
-            await self._gate.wait_until_file_copy_ends()
-        if self._room is not None:
-            await self._room.for_state()
-        await self._compaction.wait_for_snapshot_install()
+        await self.gate.wait_until_file_copy_ends()
+        if self.room is not None:
+            await self.room.for_state()
+        await self.compaction.wait_for_snapshot_install()
 
     async def _finish_postponed_apply_work(self) -> None:
-        while self._machine.has_postponed:
+        while self.machine.has_postponed:
             await self._wait_until_state_writable()
-            self._machine.run_one_postponed_task()
+            self.machine.run_one_postponed_task()
             await trio.lowlevel.checkpoint()
 
 

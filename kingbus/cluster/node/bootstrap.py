@@ -11,7 +11,6 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Literal
 
-import trio
 from google.protobuf.message import DecodeError
 
 from kingbus.base.errors import KingbusError
@@ -19,6 +18,7 @@ from kingbus.base.files import path_exists
 from kingbus.base.membership.cluster import Cluster
 from kingbus.base.membership.member import Member, normalize_url, normalize_urls
 from kingbus.base.pb import record_pb2
+from kingbus.base.tasks import run_for_each
 from kingbus.base.texts import format_shell_arguments
 from kingbus.cluster.node.discovery import ClusterInfoReply, fetch_cluster_info
 from kingbus.cluster.node.errors import BootstrapError, MemberRemovedError, RestartError
@@ -402,18 +402,14 @@ async def fetch_cluster_info_from_members(urls: Sequence[str], ask: ClusterInfoF
     """Fetch the cluster's member list from all `urls` concurrently, and return the replies by URL.
     Members that fail to answer are left out.
     """
-    answers: dict[str, ClusterInfoReply] = {}
 
-    async def one(url: str) -> None:
+    async def one(url: str) -> ClusterInfoReply | None:
         try:
-            answers[url] = await ask(url)
+            return await ask(url)
         except TransportError, KingbusError:
-            return
+            return None
 
-    async with trio.open_nursery() as nursery:
-        for url in urls:
-            nursery.start_soon(one, url)
-    return answers
+    return await run_for_each(urls, one)
 
 
 def has_member_removed_marker(directory: DataDirectory) -> bool:

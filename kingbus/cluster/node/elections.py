@@ -23,12 +23,10 @@ FIRST_EARLY_ELECTION_DELAY_SECONDS = 0.015
 """The delay between noticing that the Raft leader's process has exited and starting the first election, which gives the
 other members time to notice too.
 """
-
 EARLY_ELECTION_STAGGER_SECONDS = 0.05
 """After the Raft leader's process has exited, the voters start their elections this many seconds apart. That is longer
 than an election takes, so the candidates do not split the vote.
 """
-
 EARLY_ELECTION_ATTEMPTS_MAX = 3
 """How many early Raft elections each voter starts after the leader's process has exited. If these fail, a majority is
 probably down, and the normal election timeout applies again.

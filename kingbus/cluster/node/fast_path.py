@@ -12,6 +12,7 @@ mean.
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final
 
 import trio
@@ -67,6 +68,7 @@ class CommitStepCounters:
                 setattr(self, step, 0)
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class CommitFastPath:
     """Commits and applies small Raft entries one at a time without trio task switches, to minimize commit latency.
 
@@ -75,23 +77,21 @@ class CommitFastPath:
     returns `is_open`. `fail` shuts down the node with an error.
     """
 
-    def __init__(
-        self,
-        *,
-        core: FastPathCore,
-        machine: FastPathStateMachine,
-        transport: NodeTransport,
-        append: RaftLogAppendTask,
-        applying: StateMachineApplyTask,
-        compaction: LogCompaction,
-        proposals: PendingProposals,
-        peers: PeerTracker,
-        room: DiskSpaceWaiter | None,
-        applied: Callable[[int, int], None],
-        wake: Callable[[], None],
-        reopen: Callable[[], bool],
-        fail: Callable[[Exception], None],
-    ) -> None:
+    core: FastPathCore
+    machine: FastPathStateMachine
+    transport: NodeTransport
+    append: RaftLogAppendTask
+    applying: StateMachineApplyTask
+    compaction: LogCompaction
+    proposals: PendingProposals
+    peers: PeerTracker
+    room: DiskSpaceWaiter | None
+    applied: Callable[[int, int], None]
+    wake: Callable[[], None]
+    reopen: Callable[[], bool]
+    fail: Callable[[Exception], None]
+
+    def __post_init__(self) -> None:
         self.is_open = False
         """Whether Raft entries may be committed on the fast path now, which requires the Raft driver's loop to be
         running and idle.
@@ -105,19 +105,7 @@ class CommitFastPath:
         Raft driver's main loop must process them.
         """
         self._clock: Callable[[], float] = trio.current_time
-        self._core = core
-        self._machine = machine
-        self._send = transport.send_one
-        self._append = append
-        self._applying = applying
-        self._compaction = compaction
-        self._proposals = proposals
-        self._peers = peers
-        self._room = room
-        self._applied = applied
-        self._wake = wake
-        self._reopen = reopen
-        self._fail = fail
+        self._send = self.transport.send_one
         self._unhurried: dict[int, None] = {}
         self._counts = CommitStepCounters("steady")
 
@@ -125,28 +113,28 @@ class CommitFastPath:
         """Propose a small Raft entry on the fast path: send it to the followers and write it to disk in the calling
         task. Return None if the caller must propose the entry through the Raft driver's loop instead.
         """
-        core, size = self._core, len(data)
+        core, size = self.core, len(data)
         # If the fast path is closed because the Raft loop has work pending, run that loop iteration right now
         # (`reopen`). Otherwise a caller that once fell back to the general path would always resume before the loop
         # does, and never get back onto the fast path.
-        if size > FAST_PATH_ENTRY_BYTES_MAX or not ((self.is_open or self._reopen()) and self._append.is_idle):
+        if size > FAST_PATH_ENTRY_BYTES_MAX or not ((self.is_open or self.reopen()) and self.append.is_idle):
             return None
         proposed = core.propose(data, crc32(data))
         if proposed is None:
             return None
         entry, appends = proposed
-        proposal = self._proposals.add(index=entry.index, term=entry.term, settled=settled)
+        proposal = self.proposals.add(index=entry.index, term=entry.term, settled=settled)
         self._counts.propose += 1
         try:
             for message in appends:
                 self._send(message)
             if core.has_messages:
-                self._wake()
-            if self._append.write_single_entry(entry, core.hard_state(), core.late, self._resume_after_slow_write):
+                self.wake()
+            if self.append.write_single_entry(entry, core.hard_state(), core.late, self._resume_after_slow_write):
                 core.written()
                 self._apply_committed_entries(leads=True)
         except Exception as error:  # noqa: BLE001  # it ends the node, not the caller
-            self._fail(error)
+            self.fail(error)
         return proposal
 
     def receive(self, message: Message) -> bool:
@@ -155,7 +143,7 @@ class CommitFastPath:
         """
         if not self.is_open:
             return False
-        core, kind = self._core, message.type
+        core, kind = self.core, message.type
         try:
             if kind is _APPEND_MESSAGE_TYPE:
                 if not self._try_process_append(message):
@@ -168,7 +156,7 @@ class CommitFastPath:
                 elif message.from_ in self._unhurried:
                     del self._unhurried[message.from_]
                 self._apply_committed_entries(leads=True)
-                self._peers.record_acknowledged_index(message.from_, message.term, message.index)
+                self.peers.record_acknowledged_index(message.from_, message.term, message.index)
                 self._counts.acknowledge += 1
             elif kind is MessageType.HEARTBEAT:
                 if (answer := core.heartbeat(message)) is None:
@@ -181,24 +169,24 @@ class CommitFastPath:
             else:
                 return False
         except Exception as error:  # noqa: BLE001  # it ends the node, not the connection
-            self._fail(error)
-        self._peers.heard(message.from_, self._clock())
+            self.fail(error)
+        self.peers.heard(message.from_, self._clock())
         return True
 
     def _try_process_append(self, message: Message) -> bool:
-        core, entries = self._core, message.entries
+        core, entries = self.core, message.entries
         if entries and len(entries[0].data) > FAST_PATH_ENTRY_BYTES_MAX:
             return False
-        if self.held or (entries and not self._append.is_idle):
+        if self.held or (entries and not self.append.is_idle):
             return self._try_queue_append_during_write(message)
         if not core.append(message):
             return False
-        self._compaction.record_leader_commit(message.commit)
+        self.compaction.record_leader_commit(message.commit)
         if not entries:
             self._send_acknowledgement(core.answer())
         else:
             self._counts.append += 1
-            if self._append.write_single_entry(entries[0], core.hard_state(), core.late, self._resume_after_slow_write):
+            if self.append.write_single_entry(entries[0], core.hard_state(), core.late, self._resume_after_slow_write):
                 self._send_acknowledgement(core.written())
         self._apply_committed_entries(leads=False)
         return True
@@ -213,7 +201,7 @@ class CommitFastPath:
         if (
             len(message.entries) != (0 if held else 1)
             or len(held) >= FAST_PATH_QUEUED_APPENDS_MAX
-            or not (self._core.is_writing() and self._core.is_from_leader(message))
+            or not (self.core.is_writing() and self.core.is_from_leader(message))
         ):
             return False
         held.append(message)
@@ -225,7 +213,7 @@ class CommitFastPath:
 
         Messages that the fast path cannot handle are passed on to the Raft driver's main loop.
         """
-        if self._core.is_writing():
+        if self.core.is_writing():
             return
         held, self.held = self.held, []
         while held and self.receive(held[0]):
@@ -233,11 +221,11 @@ class CommitFastPath:
         if held:
             self.held += held
             self.is_refused = True
-            self._wake()
+            self.wake()
 
     def _send_acknowledgement(self, acknowledgement: Message | None) -> None:
-        if acknowledgement and self._peers.should_send_acknowledgement(acknowledgement, self._core.log.committed):
-            if not self._machine.has_readers():
+        if acknowledgement and self.peers.should_send_acknowledgement(acknowledgement, self.core.log.committed):
+            if not self.machine.has_readers():
                 acknowledgement.context = NO_REPLICAS_ACK_FLAG
             self._send(acknowledgement)
 
@@ -245,9 +233,9 @@ class CommitFastPath:
         """Continue on the fast commit path after a slow write of a Raft entry has ended: acknowledge the entry, and
         apply it if it is committed. Return False if the Raft driver's main loop must do that instead.
         """
-        if not ((self.is_open or self._reopen()) and self._core.is_unchanged()):
+        if not ((self.is_open or self.reopen()) and self.core.is_unchanged()):
             return False
-        acknowledgement = self._core.written()
+        acknowledgement = self.core.written()
         self._send_acknowledgement(acknowledgement)
         self._apply_committed_entries(leads=acknowledgement is None)
         if self.held:
@@ -258,32 +246,32 @@ class CommitFastPath:
         """Apply the committed Raft entries on the fast path. The MySQL source is notified first, then the other cluster
         members, and then the replicas.
         """
-        core, machine, room = self._core, self._machine, self._room
+        core, machine, room = self.core, self.machine, self.room
         has_applied, unhurried = False, self._unhurried
         while (entry := core.next_to_apply()) is not False:
             if (
                 entry is True
-                or not self._applying.is_idle
+                or not self.applying.is_idle
                 or not (room is None or room.has_space_for_state)
                 or not machine.try_apply_on_fast_path(entry)
             ):
                 # Send the new commit index to all followers at once, even to those that serve no replicas. This entry
                 # cannot take the fast path, so it may be a command that concerns every member.
                 unhurried = {}
-                self._wake()
+                self.wake()
                 break
             size = len(entry.data)
             core.applied(entry.index, size)
             if leads:
-                self._proposals.complete_applied_entry(entry)
-            self._applied(entry.index, size)
+                self.proposals.complete_applied_entry(entry)
+            self.applied(entry.index, size)
             self._counts.apply += 1
             has_applied = True
         if leads:
             for message in core.notices(unhurried):
                 self._send(message)
             if core.has_messages:
-                self._wake()
+                self.wake()
         if has_applied:
             machine.deliver_fast_path_batches()
 
@@ -295,6 +283,6 @@ class CommitFastPath:
         # calls for each Raft message.
         self._clock = trio.lowlevel.current_clock().current_time
         self._counts.export_and_reset_counts()
-        self._append.export_inline_write_metrics()
-        if not self._compaction.is_installing and (self._room is None or self._room.has_space_for_state):
-            self._machine.flush_deferred_writes()
+        self.append.export_inline_write_metrics()
+        if not self.compaction.is_installing and (self.room is None or self.room.has_space_for_state):
+            self.machine.flush_deferred_writes()

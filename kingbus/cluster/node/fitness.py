@@ -24,31 +24,24 @@ SLOW_DISK_WRITE_THRESHOLD_SECONDS: Final = 0.1
 """A member whose Raft log writes take less than this many seconds never counts as having a slow disk when leadership is
 reassigned.
 """
-
 SLOW_DISK_DELAY_RATIO: Final = 3
-
 HUNG_DISK_WRITE_THRESHOLD_SECONDS: Final = 1.5
-
 SUCCESSOR_WRITE_SECONDS_MAX: Final = 0.5
 """A voter whose Raft log writes take at least this many seconds is normally not offered leadership, because it might
 not persist its vote before the election times out.
 """
-
 HUNG_WRITE_FORCED_TRANSFER_SECONDS: Final = 10.0
 """Once a disk write of the leader has hung this long, leadership is offered even to a voter whose own disk is slow."""
-
 CPU_SLOWDOWN_RATIO: Final = 3
 """A starved leader hands over only to a voter that waits this many times less for each second of CPU time. A voter on
 an equally crowded machine may not be starved yet, but would be once it had the leader's work.
 """
-
 STARVED_SUCCESSOR_DELAY_SECONDS: Final = 3.0
 """How long a leader must fail to reach a source before it gives way to a starved voter. The database that starves the
 voter is often that source, and then answers late at times.
 """
 
 WRITE_DELAY_SAMPLE_COUNT: Final = 10
-
 IGNORED_SLOWEST_WRITE_COUNT: Final = 2
 """This many of the slowest recent writes are left out when a voter's mean disk write delay is computed, so that
 isolated outliers do not count.

@@ -10,7 +10,7 @@ and the interface of the Raft driver that such operations need.
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 import trio
@@ -101,40 +101,6 @@ class RaftLeaderInterface(Protocol):
         ...
 
 
-class LeaderOperationRetrier:
-    """Retries a membership change or a leadership transfer on the Raft leader while it fails for a temporary reason,
-    such as another change in progress.
-    """
-
-    def __init__(self, *, driver: RaftLeaderInterface, peers: PeerTracker) -> None:
-        self._driver = driver
-        self._peers = peers
-
-    async def retry_on_temporary_failure[T](self, attempt: Callable[[], T]) -> T:
-        """Call `attempt`, a membership change or leadership transfer on the Raft leader, and return its result. Retry
-        temporary failures for up to two election timeouts.
-
-        A failure is temporary if another change or transfer is in progress, if a voter is catching up, or if a new
-        leader does not yet know which members are up.
-        """
-        driver = self._driver
-        with trio.move_on_after(2 * driver.settings.election_seconds):
-            while True:
-                driver.check_leader()
-                try:
-                    return attempt()
-                except MembershipChangeInProgressError, JointConfigurationError:
-                    pass
-                except LaggingVoterError:
-                    pass  # Retry, because the lagging voter may catch up in a moment.
-                except UnhealthyClusterError, LearnerNotCaughtUpError, LeadershipTransferError:
-                    if self._peers.can_judge_liveness:
-                        raise
-                await driver.wait_for_next_iteration()
-        driver.check_leader()
-        return attempt()
-
-
 class LeaderHealthMonitor(Protocol):
     """Reports problems that should make a Raft leader hand over, such as a full disk or an unreachable MySQL source."""
 
@@ -151,6 +117,7 @@ class LeaderHealthMonitor(Protocol):
         ...
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class LeadershipTransferManager:
     """Transfers Raft leadership to another voter, on request or automatically when another voter is healthier than the
     leader.
@@ -159,20 +126,12 @@ class LeadershipTransferManager:
     only through `driver`.
     """
 
-    def __init__(
-        self,
-        *,
-        driver: RaftLeaderInterface,
-        raw: RawNode,
-        peers: PeerTracker,
-        retry: LeaderOperationRetrier,
-        connection_to: Callable[[int], PeerFacts | None],
-    ) -> None:
-        self._driver = driver
-        self._raw = raw
-        self._peers = peers
-        self._retry = retry
-        self._connection_to = connection_to
+    driver: RaftLeaderInterface
+    raw: RawNode
+    peers: PeerTracker
+    connection_to: Callable[[int], PeerFacts | None]
+
+    def __post_init__(self) -> None:
         self.duties: LeaderHealthMonitor | None = None
         self._delays: dict[int, VoterWriteDelayTracker] = defaultdict(VoterWriteDelayTracker)
         self._troubles: set[str] = set()
@@ -195,7 +154,7 @@ class LeadershipTransferManager:
 
         `written` is the last Raft index on the leader's own disk.
         """
-        driver, raw = self._driver, self._raw
+        driver, raw = self.driver, self.raw
         voters, appended = driver.cluster.voters, raw.last_index
         if len(voters) < 2:
             return
@@ -230,10 +189,10 @@ class LeadershipTransferManager:
         """
         while True:
             await self._due.wait()
-            term = self._raw.term
+            term = self.raw.term
             own, others = await self._collect_voter_health()
             better = find_voters_healthier_than_leader(own, others)
-            if better and self._troubles and term == self._raw.term and not self._raw.lead_transferee:
+            if better and self._troubles and term == self.raw.term and not self.raw.lead_transferee:
                 target = self._choose_next_leader(own, {each: others[each] for each in better}, self._tried)
                 await self._transfer_leadership_or_back_off(target, better[target], others[target])
             self._due, self._survey_at = (trio.Event(), trio.current_time() + self._surveys.next_delay())
@@ -258,7 +217,7 @@ class LeadershipTransferManager:
         timeouts. Because writes are blocked during a transfer, a voter that is down is never tried, and a lagging
         `member_id` raises LaggingVoterError.
         """
-        driver = self._driver
+        driver = self.driver
         driver.check_leader()
         if member_id is not None and driver.cluster.require(member_id).learner:
             name = driver.cluster.require(member_id).name
@@ -267,35 +226,57 @@ class LeadershipTransferManager:
             return member_id
         if member_id is None:
             said = await self._collect_voter_health()
-            target = await self._retry.retry_on_temporary_failure(
+            target = await self.retry_on_temporary_failure(
                 lambda: self._choose_next_leader(*self._add_write_delays_to_health(*said))
             )
         else:
-            target = await self._retry.retry_on_temporary_failure(
-                lambda: self._require_target_up_and_caught_up(member_id)
-            )
+            target = await self.retry_on_temporary_failure(lambda: self._require_target_up_and_caught_up(member_id))
         member = driver.cluster.require(target)
         driver.begin_transfer(target)
         with trio.move_on_after(2 * driver.settings.election_seconds):
-            while self._raw.leader_id in {0, driver.member_id}:
+            while self.raw.leader_id in {0, driver.member_id}:
                 await driver.wait_for_raft_progress()
-        leader_id = self._raw.leader_id
+        leader_id = self.raw.leader_id
         if leader_id in {0, driver.member_id} or (member_id is not None and leader_id != target):
             raise LeadershipTransferError(f"leadership did not move to {member.name}")
         return leader_id
 
+    async def retry_on_temporary_failure[T](self, attempt: Callable[[], T]) -> T:
+        """Call `attempt`, a membership change or leadership transfer on the Raft leader, and return its result. Retry
+        temporary failures for up to two election timeouts.
+
+        A failure is temporary if another change or transfer is in progress, if a voter is catching up, or if a new
+        leader does not yet know which members are up.
+        """
+        driver = self.driver
+        with trio.move_on_after(2 * driver.settings.election_seconds):
+            while True:
+                driver.check_leader()
+                try:
+                    return attempt()
+                except MembershipChangeInProgressError, JointConfigurationError:
+                    pass
+                except LaggingVoterError:
+                    pass  # Retry, because the lagging voter may catch up in a moment.
+                except UnhealthyClusterError, LearnerNotCaughtUpError, LeadershipTransferError:
+                    if self.peers.can_judge_liveness:
+                        raise
+                await driver.wait_for_next_iteration()
+        driver.check_leader()
+        return attempt()
+
     def _require_target_up_and_caught_up(self, member_id: int) -> int:
-        member = self._driver.cluster.require(member_id)
-        if member_id not in self._peers.active():
+        member = self.driver.cluster.require(member_id)
+        if member_id not in self.peers.active():
             raise LeadershipTransferError(f"{member.name} is not up")
-        if self._peers.is_peer_lagging(member_id):
+        if self.peers.is_peer_lagging(member_id):
             raise LaggingVoterError(f"{member.name} has not caught up with the leader's log yet")
         return member_id
 
     def _running_other_voter_ids(self) -> list[int]:
         """Return the ids of the other voters that are up."""
-        up = self._peers.active() - {self._driver.member_id}
-        return [each for each in self._driver.cluster.voters if each in up]
+        up = self.peers.active() - {self.driver.member_id}
+        return [each for each in self.driver.cluster.voters if each in up]
 
     async def _collect_voter_health(self) -> tuple[VoterHealth, dict[int, VoterHealth]]:
         if self.duties is None or not self._running_other_voter_ids():
@@ -304,7 +285,7 @@ class LeadershipTransferManager:
 
     def _tick_seconds(self) -> float:
         """Return how much of a tick is held against a disk."""
-        return self._driver.settings.heartbeat_seconds * own_delay.pace()
+        return self.driver.settings.heartbeat_seconds * own_delay.pace()
 
     def _leader_disk_write_seconds(self) -> float:
         """Return the usual time, in seconds, that this leader's disk takes to store a Raft entry.
@@ -312,8 +293,8 @@ class LeadershipTransferManager:
         If one write is hanging and the other voters have already committed its entry, return how long that write has
         been hanging instead.
         """
-        delay, tick = self._delays[self._driver.member_id], self._tick_seconds()
-        hangs = delay.waiting * tick >= HUNG_DISK_WRITE_THRESHOLD_SECONDS and self._raw.committed >= delay.index
+        delay, tick = self._delays[self.driver.member_id], self._tick_seconds()
+        hangs = delay.waiting * tick >= HUNG_DISK_WRITE_THRESHOLD_SECONDS and self.raw.committed >= delay.index
         return (delay.waiting if hangs else delay.usual) * tick
 
     def _add_write_delays_to_health(
@@ -334,7 +315,7 @@ class LeadershipTransferManager:
                 said.get(each, VoterHealth()),
                 delay=self._delays[each].worst_case_delay_ticks * tick,
                 waiting=SUCCESSOR_WRITE_SECONDS_MAX
-                if self._peers.has_large_apply_backlog(each)
+                if self.peers.has_large_apply_backlog(each)
                 else self._delays[each].waiting * tick,
             )
             for each in self._running_other_voter_ids()
@@ -344,7 +325,7 @@ class LeadershipTransferManager:
         self, own: VoterHealth, others: Mapping[int, VoterHealth], tried: Collection[int] = ()
     ) -> int:
         def order(member_id: int) -> tuple[float, ...]:
-            progress, connection = self._raw.progress(member_id), self._connection_to(member_id)
+            progress, connection = self.raw.progress(member_id), self.connection_to(member_id)
             since = connection.connected_since if connection is not None else None
             # Among equally healthy voters, choose as the next leader the voter with the longest Raft log, and then the
             # voter that has been connected longest, as Docker's swarmkit does.

@@ -29,7 +29,6 @@ INBOX_MESSAGES_MAX = 4096
 """The maximum number of Raft messages that may wait to be processed, as in etcd. A longer queue would mostly hold
 outdated messages.
 """
-
 INBOX_BYTES_MAX = 32 << 20
 """While the queue of incoming Raft messages holds more than this many bytes, the node stops reading append messages
 from the network. The limit is twice what a leader may have in flight to one follower.
@@ -39,14 +38,11 @@ THROTTLED_APPEND_ENTRIES_MAX: Final = 512
 """The maximum number of entries in a delayed Raft append message. A larger message is split, because it could fill
 several log segment files at once.
 """
-
 ENTRY_DISK_OVERHEAD_BYTES: Final = 128
 """An upper bound on the bytes of headers and framing that each Raft entry needs on disk in addition to its data."""
 
 HELD_MESSAGES_MAX: Final = 1024
-
 HELD_BYTES_MAX: Final = 32 << 20
-
 _LEADER_TYPES: Final = frozenset({MessageType.APP, MessageType.HEARTBEAT, MessageType.SNAP})
 
 

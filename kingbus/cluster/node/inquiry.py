@@ -2,10 +2,12 @@
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass
 
 import trio
 
 from kingbus.base.errors import KingbusError
+from kingbus.base.tasks import run_for_each
 from kingbus.cluster.node.admission import Admission, Answers, Wait
 from kingbus.cluster.node.bootstrap import BootstrapResult, ClusterInfoFetcher
 from kingbus.cluster.node.discovery import EMPTY_NODE_RPC_METHOD, ClusterInfoReply, EmptyNodeReply, ask_if_empty
@@ -18,17 +20,18 @@ PAUSE_SHARE = 0.15
 """The pause between rounds is this share of the time since the last news, so a long wait costs little."""
 
 
+@dataclass(eq=False, repr=False)
 class Inquiry:
     """The questions of one empty node. `ask` fetches a running member's description of its cluster."""
 
-    def __init__(self, admission: Admission, *, ask: ClusterInfoFetcher, dial: Dial) -> None:
-        self._admission = admission
-        self._ask = ask
-        self._dial = dial
+    admission: Admission
+    _: KW_ONLY
+    ask: ClusterInfoFetcher
+    dial: Dial
 
     def answer_at(self, transport: Transport) -> None:
         async def answer(_caller: int, _body: bytes) -> bytes:
-            return self._admission.reply.encode()
+            return self.admission.reply.encode()
 
         transport.register(EMPTY_NODE_RPC_METHOD, answer, strangers=True)
 
@@ -39,11 +42,11 @@ class Inquiry:
         while True:
             answers = await self._ask_all()
             now = trio.current_time()
-            outcome = self._admission.decide(answers, waited_seconds=now - began)
+            outcome = self.admission.decide(answers, waited_seconds=now - began)
             if not isinstance(outcome, Wait):
                 return outcome
             report(outcome)
-            if before != (latest := (outcome, answers.empty, self._admission.reply)):
+            if before != (latest := (outcome, answers.empty, self.admission.reply)):
                 before, news_at = latest, now
             await trio.sleep(min(PAUSE_SECONDS_MAX, PAUSE_SECONDS_MIN + PAUSE_SHARE * (now - news_at)))
 
@@ -53,12 +56,10 @@ class Inquiry:
 
         async def ask(url: str) -> None:
             with suppress(KingbusError):
-                if (reply := await ask_if_empty(url, dial=self._dial)) is not None:
+                if (reply := await ask_if_empty(url, dial=self.dial)) is not None:
                     empty[url] = reply
                 else:
-                    members[url] = await self._ask(url)
+                    members[url] = await self.ask(url)
 
-        async with trio.open_nursery() as nursery:
-            for url in self._admission.urls:
-                nursery.start_soon(ask, url)
+        await run_for_each(self.admission.urls, ask)
         return Answers(members=members, empty=empty)

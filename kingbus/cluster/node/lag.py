@@ -86,6 +86,7 @@ class FollowerLagEstimator:
         )
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class LagMonitor:
     """Measures this member's lag by periodically asking the Raft leader for its commit index, and timing how long that
     index takes to be applied here.
@@ -93,18 +94,12 @@ class LagMonitor:
     The constructor takes callbacks into `RaftDriver`. Start `run` as a background task.
     """
 
-    def __init__(
-        self,
-        *,
-        read_index: Callable[[], Awaitable[int]],
-        wait_applied: Callable[[int], Awaitable[None]],
-        leads: Callable[[], bool],
-        is_learner: Callable[[], bool],
-    ) -> None:
-        self._read_index = read_index
-        self._wait_applied = wait_applied
-        self._leads = leads
-        self._is_learner = is_learner
+    read_index: Callable[[], Awaitable[int]]
+    wait_applied: Callable[[int], Awaitable[None]]
+    leads: Callable[[], bool]
+    is_learner: Callable[[], bool]
+
+    def __post_init__(self) -> None:
         self._evidence = FollowerLagEstimator()
         self.was_answered = False
         """Whether a leader has reported its commit index since this node started."""
@@ -119,7 +114,7 @@ class LagMonitor:
         """Return how far this member currently lags behind the Raft leader. A leader never lags, because it has every
         committed entry.
         """
-        return MemberLag() if self._leads() else self._evidence.lag(trio.current_time())
+        return MemberLag() if self.leads() else self._evidence.lag(trio.current_time())
 
     async def run(self) -> None:
         """Repeatedly ask the Raft leader for its commit index, and measure how long this member takes to apply that
@@ -129,7 +124,7 @@ class LagMonitor:
             try:
                 # Keep the lag measurement running on the leader too, with nothing to wait for. The node then still
                 # counts as caught up right after it hands over leadership.
-                index = 0 if self._leads() else await self._read_index()
+                index = 0 if self.leads() else await self.read_index()
             except NodeError:
                 await trio.sleep(CATCH_UP_POLL_SECONDS)
                 continue
@@ -137,6 +132,6 @@ class LagMonitor:
             if not self.now().has_caught_up:
                 self.missed = index
             self._evidence.record_commit_index_reported(trio.current_time())
-            await self._wait_applied(index)
-            self._evidence.record_commit_index_applied(trio.current_time(), is_learner=self._is_learner())
+            await self.wait_applied(index)
+            self._evidence.record_commit_index_applied(trio.current_time(), is_learner=self.is_learner())
             await trio.sleep(LAG_POLL_SECONDS if self.now().has_caught_up else CATCH_UP_POLL_SECONDS)

@@ -6,7 +6,7 @@ and it is complete once the leader has applied it. This module must not depend o
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import NoReturn
 
@@ -25,7 +25,7 @@ from kingbus.cluster.node.errors import (
     MembershipChangeInProgressError,
     NotLeaderError,
 )
-from kingbus.cluster.node.handover import LeaderOperationRetrier, LeadershipTransferManager, RaftLeaderInterface
+from kingbus.cluster.node.handover import LeadershipTransferManager, RaftLeaderInterface
 from kingbus.cluster.node.lag import CATCHING_UP_THRESHOLD_ENTRIES
 from kingbus.cluster.node.peers import PeerTracker
 from kingbus.cluster.node.proposals import Proposal
@@ -35,25 +35,16 @@ from kingbus.raft.raw_node import RawNode
 _log = get_logger("node")
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class MembershipChanger:
     """Adds, promotes, replaces and removes cluster members on the Raft leader, one change at a time. Changes are
     proposed through the Raft driver; this class only reads the Raft core's state.
     """
 
-    def __init__(
-        self,
-        *,
-        driver: RaftLeaderInterface,
-        raw: RawNode,
-        peers: PeerTracker,
-        retry: LeaderOperationRetrier,
-        handover: LeadershipTransferManager,
-    ) -> None:
-        self._driver = driver
-        self._raw = raw
-        self._peers = peers
-        self._retry = retry
-        self._handover = handover
+    driver: RaftLeaderInterface
+    raw: RawNode
+    peers: PeerTracker
+    handover: LeadershipTransferManager
 
     async def add(
         self,
@@ -77,24 +68,24 @@ class MembershipChanger:
             member = self._build_new_member(name, urls, admin_urls)
             if learner:
                 member = replace(member, learner=True, promote=promote)
-            elif len(self._driver.cluster.voters) == 1 or self._is_log_too_long_for_quick_join:
+            elif len(self.driver.cluster.voters) == 1 or self._is_log_too_long_for_quick_join:
                 member = replace(member, learner=True, promote=True)
             return MemberChange(kind=ChangeKind.ADD, member=member)
 
         done = await self._commit_member_change(change)
-        return self._driver.cluster.require(done.member.id)
+        return self.driver.cluster.require(done.member.id)
 
     @property
     def _is_log_too_long_for_quick_join(self) -> bool:
         """Whether the Raft log has so many entries that a new, empty member would need more than a moment
         to catch up.
         """
-        return self._raw.last_index > CATCHING_UP_THRESHOLD_ENTRIES
+        return self.raw.last_index > CATCHING_UP_THRESHOLD_ENTRIES
 
     def _build_new_member(self, name: str, urls: Sequence[str], admin_urls: Sequence[str]) -> Member:
         # Include the Raft index of the change in the new member's id, so that a member that is re-added with the same
         # name and URL gets a different id.
-        index = self._raw.last_index + 1
+        index = self.raw.last_index + 1
         return Member(
             id=derive_member_id(name, urls, index=index),
             name=name,
@@ -108,9 +99,9 @@ class MembershipChanger:
         """
 
         def change() -> MemberChange:
-            member = self._driver.cluster.require(member_id)
+            member = self.driver.cluster.require(member_id)
             change = MemberChange(kind=ChangeKind.PROMOTE, member=member.promoted())
-            self._driver.cluster.check(change)
+            self.driver.cluster.check(change)
             self._require_member_caught_up(member)
             return change
 
@@ -118,15 +109,15 @@ class MembershipChanger:
 
     async def demote(self, member_id: int) -> None:
         """Make a voter a learner. A leader hands over first, and raises the same errors as `remove`."""
-        self._driver.check_leader()
-        member = self._driver.cluster.require(member_id)
+        self.driver.check_leader()
+        member = self.driver.cluster.require(member_id)
         change = partial(MemberChange, kind=ChangeKind.DEMOTE, member=replace(member, learner=True))
-        if member_id == self._driver.member_id:
+        if member_id == self.driver.member_id:
             await self._step_down_and_redirect_change(member, change)
         await self._commit_member_change(change)
 
     def _require_member_caught_up(self, member: Member) -> None:
-        if not self._peers.has_caught_up(member.id):
+        if not self.peers.has_caught_up(member.id):
             raise LearnerNotCaughtUpError(f"{member.name} has not caught up with the leader's log yet")
 
     async def remove(self, member_id: int) -> None:
@@ -135,10 +126,10 @@ class MembershipChanger:
         A leader never removes itself: it transfers leadership and raises NotLeaderError, which names the new leader to
         ask. Raises LeaderRemovalError if no member can take over.
         """
-        self._driver.check_leader()
-        member = self._driver.cluster.require(member_id)
+        self.driver.check_leader()
+        member = self.driver.cluster.require(member_id)
         change = partial(self._build_removal_change, member_id)
-        if member_id == self._driver.member_id:
+        if member_id == self.driver.member_id:
             await self._step_down_and_redirect_change(member, change)
         await self._commit_member_change(change)
 
@@ -146,12 +137,12 @@ class MembershipChanger:
         """Check that the member could be removed from the cluster now, without removing it. Raises MembershipError,
         MembershipChangeInProgressError, LaggingVoterError or NotLeaderError if it could not.
         """
-        await self._retry.retry_on_temporary_failure(
+        await self.handover.retry_on_temporary_failure(
             lambda: self._check_change_allowed(self._build_removal_change(member_id))
         )
 
     def _build_removal_change(self, member_id: int) -> MemberChange:
-        return MemberChange(kind=ChangeKind.REMOVE, member=self._driver.cluster.require(member_id))
+        return MemberChange(kind=ChangeKind.REMOVE, member=self.driver.cluster.require(member_id))
 
     async def replace(
         self, member_id: int, name: str, peer_urls: Sequence[str] = (), admin_urls: Sequence[str] = ()
@@ -163,7 +154,7 @@ class MembershipChanger:
         new member is instead added as a learner, and the old voter is then removed. Raises the errors of `add`,
         `promote` and `remove`.
         """
-        driver = self._driver
+        driver = self.driver
         driver.check_leader()
         replaced = driver.cluster.require(member_id)
         urls = normalize_urls(peer_urls)
@@ -183,7 +174,7 @@ class MembershipChanger:
         if urls and self._is_log_too_long_for_quick_join:
             # Add the new member only if an interrupted earlier attempt has not added it already.
             if not is_added:
-                await self._retry.retry_on_temporary_failure(lambda: self._check_change_allowed(change()))
+                await self.handover.retry_on_temporary_failure(lambda: self._check_change_allowed(change()))
                 await self.add(name, urls, admin_urls)
             await self.remove(member_id)
             return driver.cluster.find(name)
@@ -200,14 +191,14 @@ class MembershipChanger:
         The member counts as down for the majority check. If it is the leader, it transfers leadership first. Raises the
         same errors as `remove`.
         """
-        self._driver.check_leader()
-        known = self._driver.cluster.require(member_id)
+        self.driver.check_leader()
+        known = self.driver.cluster.require(member_id)
         member = Member(id=member_id, name=known.name, peer_urls=normalize_urls(peer_urls))
 
         def change() -> MemberChange:
             return MemberChange(kind=ChangeKind.UPDATE, member=member)
 
-        if member_id == self._driver.member_id and len(self._driver.cluster.voters) > 1:
+        if member_id == self.driver.member_id and len(self.driver.cluster.voters) > 1:
             await self._step_down_and_redirect_change(known, change)
         await self._commit_member_change(change)
 
@@ -215,8 +206,8 @@ class MembershipChanger:
         """Propose the promotion to voter of one Raft learner that is marked for automatic promotion and has caught up
         with the leader, if there is such a learner.
         """
-        for member in self._driver.cluster:
-            if not (member.learner and member.promote and self._peers.has_caught_up(member.id)):
+        for member in self.driver.cluster:
+            if not (member.learner and member.promote and self.peers.has_caught_up(member.id)):
                 continue
             try:
                 self._propose_member_change(MemberChange(kind=ChangeKind.PROMOTE, member=member.promoted()))
@@ -235,9 +226,9 @@ class MembershipChanger:
 
         The change is validated first. Raises LeaderRemovalError if no other voter can take over.
         """
-        await self._retry.retry_on_temporary_failure(lambda: self._check_change_allowed(change()))
+        await self.handover.retry_on_temporary_failure(lambda: self._check_change_allowed(change()))
         try:
-            leader_id = await self._handover.transfer(None)
+            leader_id = await self.handover.transfer(None)
         except LeadershipTransferError as error:
             raise LeaderRemovalError(f"{member.name} leads, and {error}") from error
         raise NotLeaderError(leader_id)
@@ -253,37 +244,37 @@ class MembershipChanger:
             change = make()
             return change, self._propose_member_change(change)
 
-        change, proposal = await self._retry.retry_on_temporary_failure(attempt)
+        change, proposal = await self.handover.retry_on_temporary_failure(attempt)
         await proposal.applied()
         return change
 
     def _propose_member_change(self, change: MemberChange) -> Proposal:
         self._check_change_allowed(change)
-        proposal = self._driver.propose_change(to_conf_change(change))
+        proposal = self.driver.propose_change(to_conf_change(change))
         _log.info("membership change proposed", kind=change.kind.value, member=change.member.name)
         return proposal
 
     def _check_change_allowed(self, change: MemberChange) -> None:
-        driver = self._driver
+        driver = self.driver
         driver.check_leader()
         driver.cluster.check(change)
-        if not driver.leadership.is_ready or self._raw.may_have_pending_change:
+        if not driver.leadership.is_ready or self.raw.may_have_pending_change:
             # Refuse a membership change while an earlier change may still be unapplied. The Raft library would
             # otherwise silently replace the new change with an empty entry.
             raise MembershipChangeInProgressError("another membership change may be in progress")
-        if self._raw.lead_transferee:
+        if self.raw.lead_transferee:
             raise MembershipChangeInProgressError("leadership is being transferred")
         # Check last that enough members are running. A member that a pending membership change removes may already have
         # exited, which would make the cluster look unhealthy when it is only busy.
-        driver.cluster.check_health(change, self._peers.active())
+        driver.cluster.check_health(change, self.peers.active())
         self._require_caught_up_majority(change)
 
     def _require_caught_up_majority(self, change: MemberChange) -> None:
         """Raise LaggingVoterError if the voters would have no majority, before or after the membership change, without
         counting members whose Raft log is far behind.
         """
-        cluster, active = self._driver.cluster, self._peers.active()
-        lagging = {each for each in active if each in cluster and self._peers.is_peer_lagging(each)}
+        cluster, active = self.driver.cluster, self.peers.active()
+        lagging = {each for each in active if each in cluster and self.peers.is_peer_lagging(each)}
         try:
             cluster.check_health(change, active - lagging)
         except UnhealthyClusterError:

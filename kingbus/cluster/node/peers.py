@@ -38,19 +38,16 @@ PEER_LAG_BYTES_MAX = 32 << 20
 """A follower that is more than this many bytes behind the leader's Raft log counts as lagging, even if the missing
 entries are very recent. The limit is twice what a healthy follower has in flight at full load.
 """
-
 UNREPORTED_BACKLOG_ENTRIES_MAX = 128
 """If a follower has more unapplied Raft entries than this, it reports its backlog to the leader in each heartbeat
 response.
 
 The response's `index` field then holds the next entry to apply.
 """
-
 _LAG_SAMPLE_INTERVAL_BYTES = 1 << 20
 
 STUCK_SECONDS: Final = 15.0
 """Longer than any timeout after which a connection is opened again, or a message is sent again."""
-
 ABSENT_SECONDS: Final = 8.0
 """A member from which nothing at all has come for this long is absent, which is another problem."""
 

@@ -137,6 +137,7 @@ class _PendingReadIndexRequest:
     index: int = 0
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class ReadIndexRequests:
     """Sends Raft ReadIndex requests, which ask the leader for its commit index, and matches the answers to the waiting
     callers.
@@ -144,25 +145,18 @@ class ReadIndexRequests:
     `progressed` is signalled when a new leader may have been elected. `wake` makes the Raft loop send a queued request.
     """
 
-    def __init__(
-        self,
-        *,
-        member_id: int,
-        raw: RawNode,
-        settings: NodeSettings,
-        random: random_module.Random,
-        progressed: BroadcastNotification,
-        wake: Callable[[], None],
-    ) -> None:
-        self._member_id = member_id
-        self._raw = raw
-        self._settings = settings
-        self._progressed = progressed
-        self._wake = wake
+    member_id: int
+    raw: RawNode
+    settings: NodeSettings
+    random: random_module.Random
+    progressed: BroadcastNotification
+    wake: Callable[[], None]
+
+    def __post_init__(self) -> None:
         self._waiting: dict[bytes, _PendingReadIndexRequest] = {}
         # Start the ids of Raft ReadIndex requests at a random number, so that a late answer to a request from before a
         # restart cannot match a new request.
-        self._number = random.getrandbits(63)
+        self._number = self.random.getrandbits(63)
 
     def complete_read_request(self, state: ReadState) -> None:
         """Wake the caller that is waiting for this Raft ReadIndex answer, and give it the leader's commit index. Do
@@ -177,18 +171,18 @@ class ReadIndexRequests:
         """Ask the Raft leader for its commit index, which this node must apply before a linearizable read. Raises
         NoLeaderError if no leader answers within two election timeouts.
         """
-        retry = self._settings.election_seconds / 2
-        with trio.move_on_after(2 * self._settings.election_seconds):
+        retry = self.settings.election_seconds / 2
+        with trio.move_on_after(2 * self.settings.election_seconds):
             while True:
-                if not self._raw.leader_id:
-                    await self._progressed.wait_for_notification()
+                if not self.raw.leader_id:
+                    await self.progressed.wait_for_notification()
                     continue
                 self._number = (self._number + 1) % 2**64
-                context = _READ_CONTEXT_STRUCT.pack(self._member_id, self._number)
+                context = _READ_CONTEXT_STRUCT.pack(self.member_id, self._number)
                 read = self._waiting[context] = _PendingReadIndexRequest()
                 try:
-                    self._raw.read_index(context)
-                    self._wake()
+                    self.raw.read_index(context)
+                    self.wake()
                     # Resend the ReadIndex request after a timeout, because the request or its answer may have been
                     # lost, or the leader may have changed.
                     with trio.move_on_after(retry):

@@ -41,7 +41,7 @@ from kingbus.cluster.node.errors import (
     StaleDataDirectoryError,
 )
 from kingbus.cluster.node.fast_path import CommitFastPath, CommitStepCounters
-from kingbus.cluster.node.handover import LeaderOperationRetrier, LeadershipTransferManager
+from kingbus.cluster.node.handover import LeadershipTransferManager
 from kingbus.cluster.node.inbox import AppendThrottle, RaftMessageQueue, SenderGate
 from kingbus.cluster.node.lag import CATCHING_UP_THRESHOLD_ENTRIES, LagMonitor
 from kingbus.cluster.node.leadership import LeadershipTracker
@@ -216,13 +216,10 @@ class RaftDriver:
             written=log.last_index,
             is_learner=lambda: self.role == "learner" and not self.gate.is_copying,
         )
-        retry = LeaderOperationRetrier(driver=self, peers=self.peers)
         self.handover = LeadershipTransferManager(
-            driver=self, raw=self._raw, peers=self.peers, retry=retry, connection_to=transport.facts
+            driver=self, raw=self._raw, peers=self.peers, connection_to=transport.facts
         )
-        self.membership = MembershipChanger(
-            driver=self, raw=self._raw, peers=self.peers, retry=retry, handover=self.handover
-        )
+        self.membership = MembershipChanger(driver=self, raw=self._raw, peers=self.peers, handover=self.handover)
         self._fast_path: CommitFastPath | None = None
         if fast_path is not None:
             self._fast_path = CommitFastPath(

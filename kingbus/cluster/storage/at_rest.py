@@ -43,9 +43,7 @@ from kingbus.base.security.secrets import CLUSTER_KEY_BYTES, NONCE_BYTES, Cluste
 from kingbus.cluster.storage.errors import MissingEncryptionKeyError
 
 RECORD_FLAG_COMPRESSED: Final = 1
-
 RECORD_FLAG_ENCRYPTED: Final = 2
-
 SUPPORTED_ENCODING_FLAGS_MASK: Final = RECORD_FLAG_COMPRESSED | RECORD_FLAG_ENCRYPTED
 """The bit mask of all flags, in the header of a Raft log record on disk, that this version understands: compressed and
 encrypted.
@@ -55,12 +53,10 @@ COMPRESSED_ENTRY_BYTES_MIN: Final = 512
 """Raft log entries below this size are not compressed. They hold single small transactions, for which zstd saves only a
 few dozen bytes.
 """
-
 COMPRESSION_SAVING_DIVISOR: Final = 16
 """Raft log data is stored compressed only if that saves at least 1/16 of its size. A smaller saving is not worth the
 cost of decompressing on every read.
 """
-
 CACHED_CIPHERS_MAX: Final = 64
 """Each Raft log segment file is encrypted with its own derived key, and at most this many of the AES ciphers are
 cached. The limit is above the number of segments that readers use at one time.
@@ -72,21 +68,15 @@ length, the CRC32, and AES-GCM's nonce and tag.
 """
 
 _LENGTH_STRUCT = struct.Struct("<I")
-
 _CRC_STRUCT = struct.Struct("<I")
-
 LENGTH_PREFIX_BYTES: Final = _LENGTH_STRUCT.size
-
 _AES_GCM_TAG_BYTES = 16
-
 _AEAD_ASSOCIATED_DATA_STRUCT = struct.Struct("<BBIQQ")
-
 _KEY_DERIVATION_INFO = b"kingbus log at rest"
 
 BytesLike = bytes | bytearray | memoryview
 
 _UNENCRYPTED_KEY_ID: Final = bytes(8)
-
 _SUMMARY_KEY_DERIVATION_SALT: Final = b"notes"
 """The HKDF salt for the key that encrypts the summaries of Raft log entries stored in RocksDB. Log segment files use
 their random ids as salt, so the summaries get a key of their own.

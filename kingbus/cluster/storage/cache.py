@@ -18,12 +18,10 @@ CACHED_ENTRY_OVERHEAD_BYTES = 300
 """The estimated memory in bytes that a cached Raft log entry takes besides its data: the Python object, its integer
 fields and a dictionary slot.
 """
-
 CACHED_ENTRIES_MAX = 8192
 """The maximum number of Raft log entries in the memory cache. Python's garbage collector visits every cached entry,
 which pauses the process for 2 ms at this limit, and would for 35 ms with 64 MiB of small entries.
 """
-
 CACHED_APPLIED_ENTRY_BYTES_MAX = 36 << 20
 """The memory cache keeps at most this many bytes of Raft log entries that are already applied. This is a little more
 than a Raft follower may lag behind and still count as caught up.

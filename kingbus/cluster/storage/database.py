@@ -51,65 +51,43 @@ from kingbus.cluster.storage.errors import (
 _log = get_logger("storage")
 
 WRITE_BUFFER_BYTES = 8 << 20
-
 WRITE_BUFFER_BYTES_MIN = 256 << 10
-
 DISK_TO_WRITE_BUFFER_RATIO = 8
 """One RocksDB write buffer takes at most 1/8 of the disk space that is set aside for the database.
 The write-ahead log then has room for three buffers, and the rest of the space is for table files.
 """
-
 BLOCK_CACHE_BYTES = 8 << 20
-
 WAL_BYTES_MAX = 32 << 20
-
 OPEN_FILES_MAX = 64
-
 INFO_LOG_FILE_BYTES_MAX = 1 << 20
-
 KEYS_PER_VERIFICATION_READ = 4096
 """While the RocksDB database is being verified, this many keys are read at a time. That takes about a millisecond,
 after which other threads can get Python's GIL.
 """
-
 REGAIN_SECONDS = 5.0
 """How many seconds a RocksDB write keeps retrying if the disk is still full after the emergency space (the ballast
 file) was freed. The database cannot be read meanwhile, so the node exits after this time.
 """
-
 REOPEN_PAUSE_SECONDS = 0.1
-
 FLUSH_WAIT_SECONDS_MAX = 2.0
-
 FLUSH_POLL_SECONDS = 0.005
-
 DAMAGE_MARKER_FILE = "DAMAGED"
 """The name of the marker file that kingbus writes into RocksDB's directory when it finds the database corrupt, so that
 the next start replaces the database.
 """
 
 _DISK_FULL_MESSAGES: Final = ("no space left on device", "disk quota exceeded")
-
 _LOCKED_BY_THIS_PROCESS_MESSAGE: Final = "lock hold by current process"
-
 _LOCK_FILE_MESSAGE: Final = "while lock file"
-
 _LOCKED_BY_OTHER_PROCESS_MESSAGE: Final = "resource temporarily unavailable"
-
 _PERMISSION_MESSAGES: Final = ("permission denied", "operation not permitted", "read-only file system")
-
 _NEWER_VERSION_MESSAGE: Final = "newer version of rocksdb"
-
 _CORRUPTION_PREFIX: Final = "corruption:"
-
 _MISSING_FILE_MESSAGE: Final = "no such file or directory"
-
 _TOO_MANY_FILES_MESSAGE: Final = "too many open files"
 
 _ROCKSDB_LOG_BLOCK_BYTES: Final = 32 << 10
-
 _RECORD_HEADER_STRUCT = struct.Struct("<IHB")
-
 _RECYCLED_RECORD_TYPES: Final = frozenset({5, 6, 7, 8, 11})
 
 

@@ -51,7 +51,6 @@ from kingbus.cluster.storage.layout import (
 )
 
 DATA_DIRECTORY_FORMAT_VERSION = 1
-
 _FORMAT_VERSION_PATTERN = re.compile(r"[1-9][0-9]{0,8}\n?")
 
 

@@ -28,31 +28,25 @@ Buffer = bytes | bytearray | memoryview
 
 WRITE_SYSCALL_BYTES_MAX = 1 << 30
 """The maximum number of bytes in one write system call. Linux itself stops a little below 2 GiB."""
-
 BACKGROUND_CLOSE_BYTES_MIN = 4 << 20
 """Removed files of this size or more are closed in the background.
 
 Freeing the pages and blocks of a removed file takes about 0.5 ms for each MiB.
 """
-
 BACKGROUND_CLOSE_FREE_SPACE_FACTOR = 4
 """A deleted file is normally closed in the background. It is closed at once, to free its space sooner, if the free disk
 space is less than this many times the file's size.
 """
-
 BACKGROUND_CLOSE_FILES_MAX = 128
 
 _file_closing_executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="closer")
-
 _background_close_slots = BoundedSemaphore(BACKGROUND_CLOSE_FILES_MAX)
-
 _READ_AHEAD_BYTES = 128 << 10
 """Linux's default limit in bytes for one read-ahead request (posix_fadvise with WILLNEED). The kernel ignores the rest
 of a larger request, so larger ranges are requested in pieces.
 """
 
 _MOUNTINFO_PATH: Final = Path("/proc/self/mountinfo")
-
 _IN_PLACE_OVERWRITE_FILE_SYSTEMS: Final = frozenset({b"ext4", b"xfs"})
 
 

@@ -24,7 +24,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import Final, Self
 
 from kingbus.base.inputs.units import format_size
 from kingbus.base.problems import Problem
@@ -95,8 +95,10 @@ class RaftLogStore(RaftLogReader):
         super().__init__(
             files=files, cache_bytes=cache_bytes, keys=keys if keys is not None else LogEncryptionKeyring()
         )
-        self._directory = directory
-        self._segment_bytes = segment_bytes
+        self.directory: Final = directory
+        """The directory that contains the Raft log's segment files."""
+        self.segment_bytes: Final = segment_bytes
+        """The size in bytes at which a segment file of the Raft log is full, and the next file is started."""
         self.reserve_bytes = reserve_bytes
         self.index_bytes = index_bytes
         """The bytes of the node's disk budget (`reserve-data-size`) that are set aside for the RocksDB database, and
@@ -112,7 +114,8 @@ class RaftLogStore(RaftLogReader):
         """Whether the Raft log allocates the disk space of its next segment file in advance. If not, that space is
         available for packing old segment files.
         """
-        self._at_rest = at_rest
+        self.at_rest: Final = at_rest
+        """The settings with which new Raft log entries are compressed and encrypted on disk."""
         self.problems: list[Problem] = []
         self.torn_tail: TornWriteRemains | None = None
 
@@ -255,7 +258,7 @@ class RaftLogStore(RaftLogReader):
             self._appender = None
         self._pool.close()
         if self._file_lock is not None:
-            self._files.unlock(self._file_lock)
+            self.files.unlock(self._file_lock)
             self._file_lock = None
 
     def write(self, write: RaftLogWriteRequest) -> None:
@@ -359,11 +362,11 @@ class RaftLogStore(RaftLogReader):
         if self._failed is not None:
             raise self._failed
         if self._appender is None:
-            raise StorageError(f"the log in {self._directory} is closed")
+            raise StorageError(f"the log in {self.directory} is closed")
         return self._appender
 
     def _record_fatal_storage_error(self, operation: str, error: OSError) -> FatalStorageError:
-        self._failed = FatalStorageError(f"{operation} in {self._directory}: {error}")
+        self._failed = FatalStorageError(f"{operation} in {self.directory}: {error}")
         return self._failed
 
     def _get_unsaved_membership_record(self, appender: RaftLogAppender) -> LogStart | None:
@@ -385,20 +388,20 @@ class RaftLogStore(RaftLogReader):
                 # close. Freeing it here would stall writes for 0.1 s. If the file cannot be opened, for example for
                 # lack of descriptors, unlink it anyway.
                 with suppress(OSError):
-                    holding.callback(self._files.close_deleted_file, self._files.open(segment.path))
+                    holding.callback(self.files.close_deleted_file, self.files.open(segment.path))
                 with self._naming:
-                    self._files.unlink(segment.path)
+                    self.files.unlink(segment.path)
             self._pool.close_descriptors_of_file(segment.path)
             removed = True
         if removed:
-            self._files.sync_directory(self._directory)
+            self.files.sync_directory(self.directory)
 
     def _may_preallocate_next_segment(self, closed_bytes: int) -> bool:
         return self.preallocates and self._compute_unused_disk_budget(closed_bytes) >= self.packing_bytes
 
     def _compute_unused_disk_budget(self, closed_bytes: int) -> int:
         taken = self.index_bytes + self._lent_bytes + closed_bytes
-        return self.reserve_bytes - taken - 2 * self._segment_bytes
+        return self.reserve_bytes - taken - 2 * self.segment_bytes
 
     def reserve_temporary_space(self, size: int, *, to: str = "copy") -> None:
         """Set aside `size` bytes of the configured disk space (`reserve-data-size`) for the temporary files of a task,
@@ -499,7 +502,7 @@ class RaftLogStore(RaftLogReader):
         """
         if self.is_out_of_room:
             return False
-        segment = self._segment_bytes
+        segment = self.segment_bytes
         free = self.reserve_bytes - self.index_bytes - self._closed_bytes
         free -= max(segment, self._active_bytes)
         # The usable space is the rest of the current segment file, which is already allocated, plus as many whole new
@@ -508,31 +511,11 @@ class RaftLogStore(RaftLogReader):
         return room >= min(FREE_SPACE_MARGIN_BYTES_MAX, segment // 2) + pending_bytes
 
     @property
-    def segment_bytes(self) -> int:
-        """The size in bytes at which a segment file of the Raft log is full, and the next file is started."""
-        return self._segment_bytes
-
-    @property
     def unused_disk_budget_bytes(self) -> int:
         """The bytes of the node's disk budget (`reserve-data-size`) that are not taken by the RocksDB database, the
         Raft log's segment files (including the preallocated next one) or temporary files.
         """
         return self._compute_unused_disk_budget(self._closed_bytes)
-
-    @property
-    def directory(self) -> Path:
-        """The directory that contains the Raft log's segment files."""
-        return self._directory
-
-    @property
-    def files(self) -> FileSystem:
-        """The interface through which the Raft log does its file I/O; tests can replace it."""
-        return self._files
-
-    @property
-    def at_rest(self) -> LogEncodingSettings:
-        """The settings with which new Raft log entries are compressed and encrypted on disk."""
-        return self._at_rest
 
     def form(self) -> LogEncodingSettings:
         """Return compression and encryption settings that match the Raft log's newest segment file, so that more
@@ -549,7 +532,7 @@ class RaftLogStore(RaftLogReader):
         The summary is encrypted if any part of the Raft log is encrypted, because it reveals the log's content. This
         method is thread-safe.
         """
-        key_id = self._at_rest.key_id or next((key.key_id for key in self.keys), "")
+        key_id = self.at_rest.key_id or next((key.key_id for key in self.keys), "")
         return encrypt_span_summary(data, self.keys, key_id)
 
     def decrypt_span_summary(self, stored: bytes) -> bytes | None:
@@ -565,8 +548,8 @@ class RaftLogStore(RaftLogReader):
         packer = self._appender.packer if self._appender is not None else None
         headers = [segment.header for segment in self._segments]
         return LogEncodingStatus(
-            level=self._at_rest.level,
-            key_id=self._at_rest.key_id,
+            level=self.at_rest.level,
+            key_id=self.at_rest.key_id,
             data_bytes=packer.data_bytes if packer is not None else 0,
             stored_bytes=packer.stored_bytes if packer is not None else 0,
             seconds=packer.seconds if packer is not None else 0.0,

@@ -46,12 +46,10 @@ PACK_AVERAGE_ENTRY_BYTES_MAX: Final = 4 << 10
 bytes per entry, which is less than a sixteenth of a larger entry, and large entries are better left as they are for
 `sendfile`.
 """
-
 PACK_COMPRESSED_ENTRY_BYTES_MAX: Final = 16 << 10
 """If compression is on, a Raft log segment is rewritten in packed form if its entries average at most this size. The
 limit is above `PACK_AVERAGE_ENTRY_BYTES_MAX`, because a block of entries compresses much better than single entries do.
 """
-
 FREE_SPACE_MARGIN_DIVISOR: Final = 4
 """While a Raft log segment is being packed, the disk must keep room for the log's next segment file plus a margin. The
 margin is the segment size divided by this number.
@@ -61,9 +59,7 @@ TARGET_BLOCK_BYTES: Final = 256 << 10
 """When a Raft log segment is packed, its entries are grouped into blocks of about this size.
 Larger blocks hardly compress better, and reading one entry means reading its whole block.
 """
-
 BLOCK_ENTRIES_MAX: Final = 1024
-
 FSYNC_INTERVAL_BYTES: Final = 2 << 20
 """While a Raft log segment is being packed, the new file is synced after every this many bytes.
 More unsynced data would delay the syncs of the live log, and so delay commits.

@@ -54,7 +54,6 @@ CACHED_SEGMENT_INDEXES_MAX = 64
 """The maximum number of closed Raft log segment files whose index of entry offsets is kept in memory. The index of a
 256 MiB segment takes about 64 KiB.
 """
-
 ENTRY_RUN_READ_BYTES_MAX = 1 << 20
 
 SEARCHED_RECORDS_MAX: Final = 1024
@@ -67,7 +66,8 @@ class RaftLogReader:
     """Finds and reads Raft log entries in the segment files. `RaftLogStore` extends this class with writing."""
 
     def __init__(self, *, files: FileSystem, cache_bytes: int, keys: LogEncryptionKeyring) -> None:
-        self._files = files
+        self.files: Final = files
+        """The interface through which the Raft log does its file I/O; tests can replace it."""
         self.keys = keys
         self._lock = Lock()
         self._segments: tuple[Segment, ...] = ()
@@ -161,7 +161,7 @@ class RaftLogReader:
         """
         with self._naming:
             path = next((each.path for each in self._segments if each.header is header), None)
-            return None if path is None else self._files.open(path)
+            return None if path is None else self.files.open(path)
 
     @property
     def corruption_message(self) -> str:
@@ -195,9 +195,9 @@ class RaftLogReader:
             with suppress(StorageError, CompactedError), self._borrow_descriptor(segment, former) as fd:
                 # Stat the segment file by its path, to detect a file that was deleted from the directory. Reading
                 # through an already open descriptor would still succeed.
-                self._files.file_bytes(segment.path)
-                has_end = segment is segments[-1] or read_segment_footer(self._files, fd)
-                if not has_end or self._files.pread(fd, len(header), 0) != header:
+                self.files.file_bytes(segment.path)
+                has_end = segment is segments[-1] or read_segment_footer(self.files, fd)
+                if not has_end or self.files.pread(fd, len(header), 0) != header:
                     self.damages.record_damage(segment)
 
     def reset_checksum_verification(self) -> None:
@@ -218,13 +218,13 @@ class RaftLogReader:
             after = dict(pairwise(self._segments)).get(segment)
             if after is None:
                 raise CompactedError
-            is_gone = segment.path.name not in self._files.names(segment.path.parent)
-            seen, fd = replace(segment), self._files.open(segment.path, write=True, create=is_gone)
+            is_gone = segment.path.name not in self.files.names(segment.path.parent)
+            seen, fd = replace(segment), self.files.open(segment.path, write=True, create=is_gone)
         try:
             yield fd, seen, after.header
             self._pool.close_descriptors_of_file(segment.path)
         finally:
-            self._files.close(fd)
+            self.files.close(fd)
 
     def entries(self, lo: int, hi: int, max_size: int) -> list[Entry]:
         """Return the Raft log entries with the indexes `lo` to `hi` - 1, cut off at a total of `max_size` bytes. They
@@ -242,7 +242,7 @@ class RaftLogReader:
         """Read Raft log entries `lo` to `hi` - 1 from disk, up to `max_bytes`, but stop before the first damaged entry.
         Raises CorruptRecordError only if entry `lo` itself is damaged.
         """
-        reader = SizeLimitedEntryCollector(self._files, max_bytes, keys=self.keys)
+        reader = SizeLimitedEntryCollector(self.files, max_bytes, keys=self.keys)
         try:
             self._read_entries_into_reader(reader, lo, hi)
         except CorruptRecordError:
@@ -306,7 +306,7 @@ class RaftLogReader:
                 if header.packed:
                     found = self._read_packed_entry_payloads(segment, fd, indexes[own], lengths[own])
                 elif (places[own] >= lengths[own]).all():
-                    found = list(read_payloads_from_file(self._files, fd, places[own], lengths[own]))
+                    found = list(read_payloads_from_file(self.files, fd, places[own], lengths[own]))
                 else:
                     found = None
             if found is None:
@@ -330,7 +330,7 @@ class RaftLogReader:
                 # The wanted payloads lie next to each other at the start or end of a block that is neither compressed
                 # nor encrypted. So read them straight from the file, without decoding the block.
                 size = ends.item(stop - 1) - ends.item(first) + lengths.item(first)
-                parts.append(read_unverified_block_payloads(self._files, fd, run, size, last=is_last))
+                parts.append(read_unverified_block_payloads(self.files, fd, run, size, last=is_last))
             else:
                 block = self._blocks.read(fd, segment.path, header, run, self.keys)
                 if (tails := block.join_entry_payloads(indexes[first:stop], lengths[first:stop])) is None:
@@ -342,7 +342,7 @@ class RaftLogReader:
         return parts
 
     def _read(self, lo: int, hi: int, max_bytes: int) -> SizeLimitedEntryCollector:
-        return self._read_entries_into_reader(SizeLimitedEntryCollector(self._files, max_bytes, keys=self.keys), lo, hi)
+        return self._read_entries_into_reader(SizeLimitedEntryCollector(self.files, max_bytes, keys=self.keys), lo, hi)
 
     def _read_entries_into_reader(
         self, reader: SizeLimitedEntryCollector, lo: int, hi: int
@@ -410,7 +410,7 @@ class RaftLogReader:
                 return None
             location = segment_index.locate(index)
         return EntryFileLocation(
-            files=self._files,
+            files=self.files,
             descriptors=self._pool,
             path=segment.path,
             replaced_file_handle=former,
@@ -428,16 +428,16 @@ class RaftLogReader:
         Returns False if the log no longer has that segment with these entries. Readers that hold offsets into the old
         file keep reading the old file. This call blocks and raises OSError. The caller must sync the directory.
         """
-        size = self._files.file_bytes(new)
+        size = self.files.file_bytes(new)
         with self._naming:
             if (segment, stop) not in self.list_closed_segments():
                 return False
             # Keep the old segment file open for readers that still have offsets into that file. The file is closed when
             # its last reader finishes or, without readers, when this method returns and holds no lock.
             former = segment.replaced_file_handle
-            former.keep_file_open(self._files, segment.path)
+            former.keep_file_open(self.files, segment.path)
             try:
-                self._files.rename(new, segment.path)
+                self.files.rename(new, segment.path)
             except OSError:
                 segment.replaced_file_handle = ReplacedSegmentHandle()
                 raise
@@ -533,10 +533,10 @@ class RaftLogReader:
             after = self._segments[self._segments.index(segment) + 1].header
             header, former = segment.header, segment.replaced_file_handle
         with self._borrow_descriptor(segment, former) as fd, self.damages.fail_fast_if_damaged(segment):
-            found = read_segment_footer(self._files, fd)
+            found = read_segment_footer(self.files, fd)
             rebuilt = found is None or not is_segment_complete(header, *found, after)
             if found is None or rebuilt:
-                replay = SegmentScanner(self._files, fd, header).run()
+                replay = SegmentScanner(self.files, fd, header).run()
                 if not is_segment_complete(header, replay.index, replay.end, after):
                     raise CorruptRecordError(segment.path, replay.end, replay.fault or "zeros where a record should be")
                 found = replay.index, replay.end

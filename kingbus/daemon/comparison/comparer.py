@@ -10,7 +10,7 @@ stored.
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from hashlib import sha256
 from math import inf
 from typing import Final
@@ -46,25 +46,17 @@ from kingbus.transport.errors import CallRefusedError, HelloRefusedError, Transp
 from kingbus.transport.transport import Transport
 
 COMPARE_RPC_METHOD: Final = "compare-logs"
-
 COMPARE_RPC_SECONDS_MAX: Final = 5.0
-
 READ_SECONDS_MAX: Final = 3.0
-
 ROUTINE_SECONDS: Final = 30.0
-
 WATCHFUL_SECONDS: Final = 2.0
 """The pause between comparisons while a member differs, or has not caught up since it connected."""
-
 RETRY_SECONDS: Final = 0.1
-
 _log = get_logger("daemon")
 
 HASHED_ENTRIES_MAX: Final = 16
 """One entry is not enough, because a new leader's empty entry or a repeated command may be equal in different logs."""
-
 HASHED_BYTES: Final = 256 << 10
-
 GTID_INTERVALS_MAX: Final = 4000
 """Sets beyond this total are left out, so that a summary fits into one reply."""
 
@@ -82,23 +74,18 @@ class _Peer:
     """The end of the longer log when the member connected. Once both have committed it, Raft keeps them equal."""
 
 
+@dataclass(eq=False, repr=False)
 class LogComparer:
     """Compares logs while `run` runs. Without it, the messages of a member that connects never reach Raft."""
 
-    def __init__(
-        self,
-        directory: DataDirectory,
-        *,
-        node: RaftDriver,
-        transport: Transport,
-        store: RaftLogStore,
-        relays: RelayStateMachine,
-    ) -> None:
-        self._directory = directory
-        self._node = node
-        self._transport = transport
-        self._store = store
-        self._relays = relays
+    directory: DataDirectory
+    _: KW_ONLY
+    node: RaftDriver
+    transport: Transport
+    store: RaftLogStore
+    relays: RelayStateMachine
+
+    def __post_init__(self) -> None:
         self._reader = BlockingCallRunner(4, abandoned=True)
         self._writer = BlockingCallRunner(1)
         self._peers: defaultdict[int, _Peer] = defaultdict(_Peer)
@@ -108,10 +95,10 @@ class LogComparer:
         self._saved = set(self._differences)
         self._saving = trio.Lock()
         self._serves = not self._differences
-        node.senders.on_held = lambda member_id: self._peers[member_id].due.set()
-        transport.watch_connections(self._note_connection)
-        transport.refuse_other_logs(self._differences)
-        transport.register(COMPARE_RPC_METHOD, self._answer, other_logs=True)
+        self.node.senders.on_held = lambda member_id: self._peers[member_id].due.set()
+        self.transport.watch_connections(self._note_connection)
+        self.transport.refuse_other_logs(self._differences)
+        self.transport.register(COMPARE_RPC_METHOD, self._answer, other_logs=True)
 
     async def run(self) -> None:
         watched: set[int] = set()
@@ -122,7 +109,7 @@ class LogComparer:
 
         async with trio.open_nursery() as nursery:
             while True:
-                for member_id in {*self._transport.peer_names(), *self._differences} - watched:
+                for member_id in {*self.transport.peer_names(), *self._differences} - watched:
                     watched.add(member_id)
                     nursery.start_soon(watch, member_id)
                 await self._connected.wait_for_notification()
@@ -158,7 +145,7 @@ class LogComparer:
             yield describe_difference(self._side(self._summarize(), self._alike()), self._side(log, members))
 
     def _side(self, log: LogSummary, members: set[int]) -> Side:
-        cluster, attributes = self._node.cluster, self._relays.state.members
+        cluster, attributes = self.node.cluster, self.relays.state.members
         names = {each.id: each.name for each in cluster}
         urls = (url for each in sorted(members) if each in attributes for url in attributes[each].admin_urls)
         return Side(
@@ -177,14 +164,14 @@ class LogComparer:
         peer.connections += 1
         peer.final_index = inf
         peer.due.set()
-        if not self._node.senders.is_held(member_id):
-            self._node.senders.hold(member_id)
+        if not self.node.senders.is_held(member_id):
+            self.node.senders.hold(member_id)
         self._connected.notify_all_waiters()
 
     async def _watch(self, member_id: int) -> None:
-        peer, gate, retry = self._peers[member_id], self._node.senders, RETRY_SECONDS
-        while member_id not in self._node.cluster.removed and (
-            member_id in self._differences or member_id in self._transport.peer_names()
+        peer, gate, retry = self._peers[member_id], self.node.senders, RETRY_SECONDS
+        while member_id not in self.node.cluster.removed and (
+            member_id in self._differences or member_id in self.transport.peer_names()
         ):
             peer.due = trio.Event()
             await self._compare(member_id, peer)
@@ -203,7 +190,7 @@ class LogComparer:
         await self._decide_on_serving()
 
     async def _compare(self, member_id: int, peer: _Peer) -> None:
-        gate = self._node.senders
+        gate = self.node.senders
         connections, term, is_final = peer.connections, gate.leader_term(member_id), False
         try:
             summaries = await self._exchange(member_id)
@@ -211,7 +198,7 @@ class LogComparer:
             # The member may need the log to accept this node's certificate again, or the other way round.
             pass
         except TransportError, DecodeError, trio.TooSlowError:
-            if self._serves and member_id not in self._node.cluster:
+            if self._serves and member_id not in self.node.cluster:
                 # It was added in the other log only, so no removal will ever end the difference.
                 self._record(member_id, None)
             if not self._is_still_connected(member_id, since=peer.answered_at):
@@ -232,7 +219,7 @@ class LogComparer:
 
     def _is_still_connected(self, member_id: int, *, since: float) -> bool:
         """Return whether the connections to the member are that old, so that it still has the log of that time."""
-        facts = self._transport.facts(member_id)
+        facts = self.transport.facts(member_id)
         return facts is not None and facts.connected_since is not None and facts.connected_since <= since
 
     async def _exchange(self, member_id: int) -> tuple[LogSummary, LogSummary] | None:
@@ -242,7 +229,7 @@ class LogComparer:
         if self._has_proof(member_id):
             question.CopyFrom(own)
             question.has_found_difference = True
-        reply = await self._transport.call(
+        reply = await self.transport.call(
             member_id, COMPARE_RPC_METHOD, question.SerializeToString(), COMPARE_RPC_SECONDS_MAX
         )
         self._peers[member_id].knows_this_node = reply.status != 403
@@ -268,12 +255,12 @@ class LogComparer:
         return member_id in self._differences and self._differences[member_id].kind != LogDifference.REPORTED
 
     def _summarize(self) -> LogSummary:
-        return summarize(self._node.status(), self._store, self._relays, self._transport.log_id())
+        return summarize(self.node.status(), self.store, self.relays, self.transport.log_id())
 
     async def _add_hashes(self, own: LogSummary, other: LogSummary) -> None:
         ends = sorted({min(own.committed, other.committed), min(own.stored_index, other.stored_index)})
         with trio.fail_after(READ_SECONDS_MAX):
-            own.entries.extend(await self._reader(hash_entries_up_to, self._store, ends))
+            own.entries.extend(await self._reader(hash_entries_up_to, self.store, ends))
 
     # --- acting ---
 
@@ -283,24 +270,24 @@ class LogComparer:
             self._differences[member_id] = found
         if (known is None) == (found is None):
             return
-        name = self._transport.peer_names().get(member_id, f"{member_id:x}")
+        name = self.transport.peer_names().get(member_id, f"{member_id:x}")
         if found is None:
             _log.info("the member with another log is gone, or has this log again", member=name)
         else:
             proof = LogDifference.Kind.Name(found.kind).lower()
             _log.error("the logs differ", member=name, proof=proof, hint="kingbus status says which log has what")
-            self._node.senders.hold(member_id)
+            self.node.senders.hold(member_id)
             for other_id, peer in self._peers.items():
                 if not self._is_still_connected(other_id, since=peer.answered_at):
                     # That member may have been rolled back too since it answered.
                     peer.answered_at, peer.was_asked = -inf, False
-        self._transport.refuse_other_logs(self._differences)
+        self.transport.refuse_other_logs(self._differences)
         for peer in self._peers.values():
             peer.due.set()
 
     def _alike(self) -> set[int]:
         """Return this node and the members that have answered, and neither have nor follow another log."""
-        return {self._node.member_id} | {
+        return {self.node.member_id} | {
             member_id
             for member_id, peer in self._peers.items()
             if peer.answered_at > -inf
@@ -313,7 +300,7 @@ class LogComparer:
         if self._serves:
             # A healthy node that starts must not send its replicas away because the odd member answered first.
             alike |= {member_id for member_id, peer in self._peers.items() if not peer.was_asked}
-        self._serves = may_serve(voters=self._node.cluster.voters, alike=alike, differing=self._differences)
+        self._serves = may_serve(voters=self.node.cluster.voters, alike=alike, differing=self._differences)
         if not self._serves:
             for scope in self._dumps:
                 scope.cancel()
@@ -327,18 +314,18 @@ class LogComparer:
 
     def _save(self, differences: dict[int, LogDifference]) -> None:
         if differences:
-            record = LogDifferences(cluster_id=self._node.cluster.cluster_id, members=differences)
-            self._directory.write_file(LOG_DIFFERENCES_FILE, record.SerializeToString())
+            record = LogDifferences(cluster_id=self.node.cluster.cluster_id, members=differences)
+            self.directory.write_file(LOG_DIFFERENCES_FILE, record.SerializeToString())
         else:
-            (self._directory.path / LOG_DIFFERENCES_FILE).unlink(missing_ok=True)
+            (self.directory.path / LOG_DIFFERENCES_FILE).unlink(missing_ok=True)
 
     def _load(self) -> dict[int, LogDifference]:
         try:
-            record = LogDifferences.FromString((self._directory.path / LOG_DIFFERENCES_FILE).read_bytes())
+            record = LogDifferences.FromString((self.directory.path / LOG_DIFFERENCES_FILE).read_bytes())
         except OSError, DecodeError:
             return {}
         # `storage recover` gives the cluster a new id, and so makes this log the right one.
-        return dict(record.members) if record.cluster_id == self._node.cluster.cluster_id else {}
+        return dict(record.members) if record.cluster_id == self.node.cluster.cluster_id else {}
 
 
 def summarize(status: NodeStatus, store: RaftLogStore, relays: RelayStateMachine, log_id: int) -> LogSummary:

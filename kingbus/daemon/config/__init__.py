@@ -9,16 +9,10 @@ never reveal secrets.
 
 from kingbus.daemon.config.loading import load, parse, parse_text
 from kingbus.daemon.config.model import (
-    AdminTls,
     ArchiveSection,
-    AtRestSection,
     AuthSection,
-    ChannelSection,
     ChannelServerSection,
     Config,
-    EventsSection,
-    PeerTlsOptions,
-    RetainSection,
     ServerSection,
     ServerTls,
     SourceSection,
@@ -29,16 +23,10 @@ from kingbus.daemon.config.model import (
 )
 
 __all__ = [
-    "AdminTls",
     "ArchiveSection",
-    "AtRestSection",
     "AuthSection",
-    "ChannelSection",
     "ChannelServerSection",
     "Config",
-    "EventsSection",
-    "PeerTlsOptions",
-    "RetainSection",
     "ServerSection",
     "ServerTls",
     "SourceSection",

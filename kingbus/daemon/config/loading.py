@@ -42,21 +42,15 @@ password files.
 
 # The number of YAML nodes is limited, because a few nested aliases can expand to billions of nodes.
 _YAML_NODES_MAX = 20_000
-
 _YAML_DEPTH_MAX = 20
-
 _YAML_NULL_SPELLINGS = frozenset({"", "~", "null", "Null", "NULL"})
-
 _ALLOWED_YAML_TAGS = frozenset(
     f"tag:yaml.org,2002:{name}" for name in ("str", "int", "float", "bool", "null", "seq", "map")
 )
-
 _NOT_TEXT = ConfigProblem(key="the file", message=NOT_UTF_8_MESSAGE)
 
 _SECRET_KEY_PATTERN = re.compile(r"pass|secret|token|key|webhook", re.IGNORECASE)
-
 _KEY_NAME_PATTERN = re.compile(r"[\w.-]{0,64}")
-
 _SHOWN_VALUE_CHARACTERS_MAX = 200
 
 

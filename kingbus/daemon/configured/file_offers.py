@@ -8,7 +8,7 @@ part of the configuration provides, so that changes of the files are applied to 
 import json
 import math
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import KW_ONLY, asdict, dataclass, field, replace
 from typing import Final, Protocol
 
 import trio
@@ -41,20 +41,15 @@ from kingbus.transport.transport import Transport
 
 OFFER_LIFE_SECONDS: Final = 15.0
 """How long an offer counts that its member does not repeat."""
-
 RETRY_SECONDS_MIN: Final = 5.0
-
 APPLY_SECONDS_MAX: Final = 180.0
 
 _log = log.get_logger("daemon")
 
 OFFER_RPC_METHOD: Final = "file-offer"
-
 LOOK_SECONDS: Final = 1.0
-
 OFFER_SECONDS: Final = 3.0
 """How often an offer is repeated, and how long its answer may take."""
-
 QUIET_SECONDS: Final = 180.0
 """How long a change may wait without a warning. Kubernetes updates the pods' files up to two minutes apart."""
 
@@ -100,37 +95,29 @@ class _Offer:
     standing: Standing = field(default_factory=Standing)
 
 
+@dataclass(eq=False, repr=False)
 class FileOffers:
     """Watches this node's files, and offers their changes. It sends nothing while they agree with the notes.
 
     `on_look` is called at each look, before the topics describe the files.
     """
 
-    def __init__(
-        self,
-        watcher: FileWatcher,
-        topics: Sequence[Topic],
-        *,
-        on_look: Callable[[NodeFiles], None],
-        node: RaftDriver,
-        relays: RelayStateMachine,
-        keys: ClusterKeyDistributor,
-        transport: Transport,
-        runner: BlockingCallRunner,
-    ) -> None:
-        self.watcher = watcher
-        self.changes = FileChanges(topics, node=node, relays=relays, keys=keys)
-        self._topics = topics
-        self._on_look = on_look
-        self._node = node
-        self._relays = relays
-        self._keys = keys
-        self._transport = transport
-        self._runner = runner
+    watcher: FileWatcher
+    topics: Sequence[Topic]
+    _: KW_ONLY
+    on_look: Callable[[NodeFiles], None]
+    node: RaftDriver
+    relays: RelayStateMachine
+    keys: ClusterKeyDistributor
+    transport: Transport
+    runner: BlockingCallRunner
+
+    def __post_init__(self) -> None:
+        self.changes = FileChanges(self.topics, node=self.node, relays=self.relays, keys=self.keys)
         self._offers: dict[str, _Offer] = {}
         self._statements: Mapping[str, Statement] = {}
         self._opened: tuple[object, object, Mapping[str, Note]] = None, None, {}
-        transport.register(OFFER_RPC_METHOD, self._handle_offer)
+        self.transport.register(OFFER_RPC_METHOD, self._handle_offer)
 
     def is_settled(self, subject: str) -> bool | None:
         """Tell whether the log has noted what this node's files say about a subject. None if they say nothing."""
@@ -156,22 +143,22 @@ class FileOffers:
 
     async def run(self) -> None:
         while True:
-            if not self.watcher.is_idle and await self._runner(self.watcher.look) and self.watcher.files:
+            if not self.watcher.is_idle and await self.runner(self.watcher.look) and self.watcher.files:
                 for fault in self.watcher.files.faults:
                     _log.warning(fault)
             if (files := self.watcher.files) is not None:
-                self._on_look(files)
-                noted = self._relays.state.file_notes.keys()
+                self.on_look(files)
+                noted = self.relays.state.file_notes.keys()
                 self._statements = {
-                    subject: each for topic in self._topics for subject, each in topic.describe(files, noted).items()
+                    subject: each for topic in self.topics for subject, each in topic.describe(files, noted).items()
                 }
-                if self._keys.secret is not None and self._node.leader_id:
-                    await self._offer_differences(self._keys.secret)
+                if self.keys.secret is not None and self.node.leader_id:
+                    await self._offer_differences(self.keys.secret)
             await trio.sleep_until(next_aligned_wakeup_time(LOOK_SECONDS))
 
     def _read_note(self, subject: str) -> Note:
-        stored: Mapping[str, FileNote] = self._relays.state.file_notes
-        keys = self._keys.secret
+        stored: Mapping[str, FileNote] = self.relays.state.file_notes
+        keys = self.keys.secret
         if keys is not None and (self._opened[0] is not stored or self._opened[1] is not keys):
             self._opened = stored, keys, {name: Note.open(each, keys) for name, each in stored.items()}
         return self._opened[2].get(subject, Note())
@@ -195,12 +182,12 @@ class FileOffers:
 
     async def _send(self, subject: str, statement: Statement | None, keys: ClusterKeyring) -> Standing | None:
         """Send an offer, or take it back. Return None if the leader does not answer."""
-        if self._node.leader_id == self._node.member_id:
-            return self.changes.take_offer(self._node.member_id, subject, statement)
+        if self.node.leader_id == self.node.member_id:
+            return self.changes.take_offer(self.node.member_id, subject, statement)
         body = json.dumps([subject, statement and statement.encode(keys)]).encode()
         try:
-            reply = await self._transport.call(
-                self._node.leader_id, OFFER_RPC_METHOD, body, timeout=OFFER_SECONDS, repeatable=True
+            reply = await self.transport.call(
+                self.node.leader_id, OFFER_RPC_METHOD, body, timeout=OFFER_SECONDS, repeatable=True
             )
         except KingbusError:
             return None
@@ -212,7 +199,7 @@ class FileOffers:
     async def _handle_offer(self, caller: int, body: bytes) -> bytes:
         try:
             subject, sent = json.loads(body)
-            statement = sent and Statement.decode(sent, await self._keys.wait_for_cluster_key())
+            statement = sent and Statement.decode(sent, await self.keys.wait_for_cluster_key())
             standing = self.changes.take_offer(caller, subject, statement)
         except ValueError, KeyError, TypeError:
             standing = Standing(obstacle="the leader cannot read it")
@@ -244,16 +231,17 @@ class _Matter:
         return {member: statement for member, (statement, time) in self.offers.items() if time >= oldest}
 
 
+@dataclass(eq=False, repr=False)
 class FileChanges:
     """Counts the members' offers. They are only in memory, since members repeat them until the note agrees."""
 
-    def __init__(
-        self, topics: Sequence[Topic], *, node: RaftDriver, relays: RelayStateMachine, keys: ClusterKeyDistributor
-    ) -> None:
-        self._topics = topics
-        self._node = node
-        self._relays = relays
-        self._keys = keys
+    topics: Sequence[Topic]
+    _: KW_ONLY
+    node: RaftDriver
+    relays: RelayStateMachine
+    keys: ClusterKeyDistributor
+
+    def __post_init__(self) -> None:
         self._matters: dict[str, _Matter] = {}
         self._nursery: trio.Nursery | None = None
         self._writing = trio.Lock()
@@ -261,11 +249,11 @@ class FileChanges:
     async def run(self) -> None:
         """Work on offers while this node leads, each subject in its own task, since a server may be slow to answer."""
         while True:
-            term = await self._node.leadership.wait_ready()
+            term = await self.node.leadership.wait_ready()
             async with trio.open_nursery() as nursery:
                 self._nursery, self._matters = nursery, {}
                 try:
-                    await self._node.leadership.wait_lost(term)
+                    await self.node.leadership.wait_lost(term)
                 finally:
                     self._nursery = None
                 nursery.cancel_scope.cancel()
@@ -275,12 +263,12 @@ class FileChanges:
         if statement is None:
             self._matters.get(subject, _Matter()).offers.pop(member, None)
             return Standing()
-        topic = next((each for each in self._topics if each.owns(subject)), None)
+        topic = next((each for each in self.topics if each.owns(subject)), None)
         if self._nursery is None or topic is None:
             return Standing(obstacle="the leader does not take it")
         matter = self._matters.setdefault(subject, _Matter())
         matter.offers[member] = statement, trio.current_time()
-        offers, voters = matter.list_fresh(), self._node.cluster.voters
+        offers, voters = matter.list_fresh(), self.node.cluster.voters
         agreed = find_agreed(offers, voters)
         if agreed is not None and not matter.is_busy:
             if matter.attempt is None or matter.attempt.digests != agreed.digests:
@@ -299,7 +287,7 @@ class FileChanges:
         assert attempt is not None
         try:
             with trio.move_on_after(APPLY_SECONDS_MAX) as timeout:
-                supporters = list_supporters(statement, matter.list_fresh(), self._node.cluster.voters)
+                supporters = list_supporters(statement, matter.list_fresh(), self.node.cluster.voters)
                 if await self._settle(topic, subject, statement, attempt, supporters):
                     del self._matters[subject]
             if timeout.cancelled_caught:
@@ -313,7 +301,7 @@ class FileChanges:
         self, topic: Topic, subject: str, statement: Statement, attempt: _Attempt, supporters: Sequence[int]
     ) -> bool:
         """Apply an agreed statement if that is due, and tell whether the log has noted it."""
-        keys, notes = await self._keys.wait_for_cluster_key(), self._relays.state.file_notes
+        keys, notes = await self.keys.wait_for_cluster_key(), self.relays.state.file_notes
         note = Note.open(notes.get(subject), keys)
         history = History.from_note(Note.open(notes.get(name_history(subject)), keys))
         held = digest(topic.held(subject))
@@ -350,14 +338,14 @@ class FileChanges:
 
     async def _write(self, subject: str, note: Note) -> None:
         async with self._writing:
-            sealed = note.seal(subject, await self._keys.wait_for_cluster_key())
-            await propose(self._node, self._relays.state, Command(file_note=sealed))
+            sealed = note.seal(subject, await self.keys.wait_for_cluster_key())
+            await propose(self.node, self.relays.state, Command(file_note=sealed))
 
     async def reseal_notes(self) -> None:
         """During a key rotation, seal the notes with the new cluster key."""
         async with self._writing:
-            keys = await self._keys.wait_for_cluster_key()
-            for subject, stored in self._relays.state.file_notes.items():
+            keys = await self.keys.wait_for_cluster_key()
+            for subject, stored in self.relays.state.file_notes.items():
                 if stored.content.key_id != keys.key_id:
                     sealed = Note.open(stored, keys).seal(subject, keys)
-                    await propose(self._node, self._relays.state, Command(file_note=sealed))
+                    await propose(self.node, self.relays.state, Command(file_note=sealed))

@@ -20,6 +20,7 @@ import math
 import secrets
 import threading
 from collections.abc import Collection
+from dataclasses import KW_ONLY, dataclass
 from typing import Final, Protocol
 
 import trio
@@ -34,7 +35,6 @@ from kingbus.cluster.storage.directory import DataDirectory
 from kingbus.cluster.storage.layout import PASSWORD_DIGESTS_FILE
 
 _SALT_BYTES: Final = 16
-
 _SCRYPT_PARAMETERS: Final = {"n": 1 << 14, "r": 8, "p": 1, "dklen": 32}
 """The scrypt cost parameters for password digests. One digest takes 16 MiB and about 50 ms, the same as for the
 passwords of replicas' accounts.
@@ -43,7 +43,6 @@ passwords of replicas' accounts.
 _log = log.get_logger("daemon")
 
 PASSWORD_RETRY_DELAY_SECONDS_MIN: Final = 10.0
-
 PASSWORD_RETRY_DELAY_SECONDS_MAX: Final = 600.0
 """The longest pause before a password that the source refused is tried again. Retries must be rare, because MySQL may
 lock an account after repeated failed logins.
@@ -77,6 +76,7 @@ class StoredPassword(Protocol):
         """Return whether work has stopped because the stored password is refused."""
 
 
+@dataclass(eq=False, repr=False)
 class ConfiguredPasswordWatcher:
     """Watches one password from a file or environment variable, and writes the password to the Raft log when the
     operator has changed it.
@@ -84,25 +84,19 @@ class ConfiguredPasswordWatcher:
     `name` is the key under which `PasswordDigestStore` keeps a digest of the last value that was read.
     """
 
-    def __init__(
-        self,
-        name: str,
-        *,
-        stored: StoredPassword,
-        memory: PasswordDigestStore,
-        runner: ThreadRunner,
-        counts_first: bool = False,
-    ) -> None:
+    name: str
+    _: KW_ONLY
+    stored: StoredPassword
+    memory: PasswordDigestStore
+    runner: ThreadRunner
+    counts_first: bool = False
+
+    def __post_init__(self) -> None:
         """Create the tracker for one password from a file or environment variable.
 
         Normally that password replaces the password in the Raft log only after a change. With `counts_first`, it also
         does so the first time that this node reads it.
         """
-        self._name = name
-        self._stored = stored
-        self._memory = memory
-        self._runner = runner
-        self._counts_first = counts_first
         self._lock = trio.Lock()
         self._given: Secret | None = None
         self._origin = ""
@@ -152,7 +146,7 @@ class ConfiguredPasswordWatcher:
     @property
     def is_comparing(self) -> bool:
         """Whether it is not known yet if the file has changed."""
-        return self._given is not None and self._compared is None and self._stored.current_value() is not None
+        return self._given is not None and self._compared is None and self.stored.current_value() is not None
 
     def describe_problem(self) -> str:
         """Return the warning for the status, unless the offer of the file's content speaks for it."""
@@ -183,7 +177,7 @@ class ConfiguredPasswordWatcher:
             await self._store_password_if_changed()
 
     async def _store_password_if_changed(self) -> None:
-        given, stored = self._given, self._stored.current_value()
+        given, stored = self._given, self.stored.current_value()
         if given is None or stored is None:
             self._differs = False
             return
@@ -192,19 +186,19 @@ class ConfiguredPasswordWatcher:
         if self.awaits_majority and self._is_noted:
             # The majority has had its say, and something later has overruled it.
             self._is_due = False
-            await self._runner(self._memory.remember_password, self._name, given)
+            await self.runner(self.memory.remember_password, self.name, given)
         if self._is_due and not self.is_emptied and trio.current_time() >= self._next_try:
             await self._store_configured_password(given)
 
     async def _store_configured_password(self, given: Secret) -> None:
         if self._is_refused or self._is_noticed:
             self._next_try = trio.current_time() + PASSWORD_RETRY_DELAY_SECONDS_MIN
-            may_try = self._stored.is_locked_out if self._is_noticed else self._stored.may_retry
+            may_try = self.stored.is_locked_out if self._is_noticed else self.stored.may_retry
             if not await may_try() or given is not self._given:
                 return
             self._next_try = trio.current_time() + self._backoff.next_delay()
         try:
-            await self._stored.replace(given)
+            await self.stored.replace(given)
         except KingbusError as error:
             self._refusal, known = error.explain(), self._refusal
             self._is_refused = status_of(error) != UnavailableError.http_status
@@ -226,13 +220,13 @@ class ConfiguredPasswordWatcher:
         can be detected.
         """
         is_first = self._compared is None
-        differs = not await self._stored.matches(given)
-        held = await self._runner(self._memory.matches_remembered_password, self._name, given) if is_first else None
+        differs = not await self.stored.matches(given)
+        held = await self.runner(self.memory.matches_remembered_password, self.name, given) if is_first else None
         # The configured password may replace the stored password only right after it was read. If the two differ later,
         # somebody has changed the password in the Raft log, and that change must not be undone.
-        is_due = differs and is_first and (self._counts_first if held is None else not held)
+        is_due = differs and is_first and (self.counts_first if held is None else not held)
         if not is_due and not held:
-            await self._runner(self._memory.remember_password, self._name, given)
+            await self.runner(self.memory.remember_password, self.name, given)
         if given is not self._given:
             # Discard the comparison's result, because the password file was reloaded while the comparison ran.
             return

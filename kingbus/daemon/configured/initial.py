@@ -120,6 +120,7 @@ def _password_file_or_variable_name(
     return str(file) if file is not None else variable
 
 
+@dataclass(eq=False, repr=False)
 class StoredSourcePassword:
     """Reads and replaces the password, stored in the Raft log, with which the relay logs in to its source. Implements
     `StoredPassword`.
@@ -127,19 +128,16 @@ class StoredSourcePassword:
     Any member may request a change. The leader tests the new password by logging in to the source before storing it.
     """
 
-    def __init__(
-        self, user: str, channel: str, source: SourceOperations, operations: Callable[[], AdminOperationRegistry]
-    ) -> None:
-        self._user = user
-        self._channel = channel
-        self._source = source
-        self._operations = operations
+    user: str
+    channel: str
+    source: SourceOperations
+    operations: Callable[[], AdminOperationRegistry]
 
     def current_value(self) -> Secret | None:
         """Return the source server's password from the Raft log, or None if the log's source uses another user than the
         configuration file does.
         """
-        return self._source.stored.find_password_for_user(self._user)
+        return self.source.stored.find_password_for_user(self.user)
 
     async def matches(self, password: Secret) -> bool:
         """Return whether `password` is the stored password."""
@@ -149,8 +147,8 @@ class StoredSourcePassword:
         """Have the leader test `password` at the source server and store it in the Raft log. Raises a KingbusError if
         the source refuses the login.
         """
-        body = {"channel": self._channel, "mysql_password": password.reveal()}
-        await self._operations().forward("PUT", CHANGE_PASSWORD_PATH, body)
+        body = {"channel": self.channel, "mysql_password": password.reveal()}
+        await self.operations().forward("PUT", CHANGE_PASSWORD_PATH, body)
 
     async def may_retry(self) -> bool:
         """Return whether a password that the source server refused may be tried again.
@@ -159,40 +157,40 @@ class StoredSourcePassword:
         that replication uses.
         """
         try:
-            reply = await self._operations().sources.receiver(self._channel)
+            reply = await self.operations().sources.receiver(self.channel)
         except KingbusError:
             return False
         return bool(reply["status"] != "running")
 
     async def is_locked_out(self) -> bool:
         try:
-            reply = await self._operations().sources.receiver(self._channel)
+            reply = await self.operations().sources.receiver(self.channel)
         except KingbusError:
             return False
         return bool(reply["status"] != "running" and reply.get("error_code") == ProblemCode.SOURCE_PASSWORD)
 
 
+@dataclass(eq=False, repr=False)
 class StoredReplicaLoginPassword:
     """Gives access to the replicated password with which replicas log in to this node. Implements `StoredPassword`."""
 
-    def __init__(self, user: str, listener: ReplicaPortController, runner: ThreadRunner) -> None:
-        self._user = user
-        self._listener = listener
-        self._runner = runner
+    user: str
+    listener: ReplicaPortController
+    runner: ThreadRunner
 
     def current_value(self) -> bytes | None:
         """Return the stored hash of the password with which replicas log in, or None if the Raft log has no such user
         for this node's listener.
         """
-        user = self._listener.find_listener_user(self._user)
+        user = self.listener.find_listener_user(self.user)
         return user.sha2_verifier if user is not None else None
 
     async def matches(self, password: Secret) -> bool:
         """Return whether `password` matches the stored hash of the password with which replicas log in. Hashing takes
         about 50 ms.
         """
-        user = self._listener.find_listener_user(self._user)
-        if user is None or not await self._runner(matches_stored_password, user, password.reveal()):
+        user = self.listener.find_listener_user(self.user)
+        if user is None or not await self.runner(matches_stored_password, user, password.reveal()):
             return False
         if stored_fast_auth_digest(user) is None:
             # Store the password again, because an earlier version saved no digest for fast `caching_sha2_password`
@@ -204,7 +202,7 @@ class StoredReplicaLoginPassword:
         """Change the password with which replicas log in to this node. Connected replicas stay connected, but need the
         new password at their next login.
         """
-        await self._listener.change_password(self._user, password.reveal())
+        await self.listener.change_password(self.user, password.reveal())
 
     async def may_retry(self) -> bool:
         """Return True: retrying a change of the replicas' password is always safe, because it involves no login to a
@@ -293,29 +291,24 @@ class SourceConfigInitializer:
         return text and f"{settings.config_key_prefix}source: {text}"
 
 
+@dataclass(eq=False, repr=False)
 class ConfiguredChannelCreator:
     """Creates, in the Raft log, the replication channels that the configuration file lists under `channels`.
 
     Each channel is created only once: a channel that an operator has removed stays removed.
     """
 
-    def __init__(
-        self,
-        config: Config,
-        *,
-        node: RaftDriver,
-        relays: RelayStateMachine,
-        operations: Callable[[], AdminOperationRegistry],
-        passwords: PasswordDigestStore,
-        runner: ThreadRunner,
-    ) -> None:
-        self._passwords = passwords
-        self._runner = runner
+    config: Config
+    _: KW_ONLY
+    node: RaftDriver
+    relays: RelayStateMachine
+    operations: Callable[[], AdminOperationRegistry]
+    passwords: PasswordDigestStore
+    runner: ThreadRunner
+
+    def __post_init__(self) -> None:
         self._forgotten: frozenset[str] = frozenset()
-        self._names = [channel.name for channel in config.channels]
-        self._node = node
-        self._relays = relays
-        self._operations = operations
+        self._names = [channel.name for channel in self.config.channels]
 
     async def add_missing_channels(self) -> None:
         """On the leader, create each replication channel that is in the configuration file but has never been in the
@@ -325,17 +318,17 @@ class ConfiguredChannelCreator:
         """
         removed = frozenset(self._removed_channel_names)
         if removed != self._forgotten:
-            await self._runner(self._passwords.forget_by_name_prefix, [f"channels.{name}." for name in removed])
+            await self.runner(self.passwords.forget_by_name_prefix, [f"channels.{name}." for name in removed])
             self._forgotten = removed
-        if not self._node.leadership.is_ready:
+        if not self.node.leadership.is_ready:
             return
         for name in self._names:
-            if name not in {*self._relays.state.channels, *self._removed_channel_names}:
-                await self._operations().channels.add(AddChannel(name=name))
+            if name not in {*self.relays.state.channels, *self._removed_channel_names}:
+                await self.operations().channels.add(AddChannel(name=name))
 
     @property
     def _removed_channel_names(self) -> Iterable[str]:
-        removed = self._relays.state.removed_channels
+        removed = self.relays.state.removed_channels
         return removed.names if removed is not None else ()
 
     def removed_channel_warnings(self) -> Iterator[str]:

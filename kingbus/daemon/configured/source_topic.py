@@ -30,18 +30,13 @@ _log = log.get_logger("daemon")
 
 RETRY_SECONDS: Final = 30.0
 """The pause after a refusal. A try may cost a refused login, or interrupt the pulling for some seconds."""
-
 _PASSWORD: Final = "password"
 
 
-class ChannelWithPassword(Protocol):
-    source: SourceOperations
-    receiver: BinlogReceiver
-    source_password: ConfiguredPasswordWatcher
-
-
 class ChannelWithSource(Protocol):
+    source: SourceOperations
     described_source: DescribedSource
+    source_password: ConfiguredPasswordWatcher
     receiver: BinlogReceiver
 
 
@@ -156,14 +151,14 @@ class SourcePasswordTopic:
     retry_seconds_max = 300.0
     history_keys: Collection[str] = ()
 
-    def __init__(self, channels: Callable[[], Mapping[str, ChannelWithPassword]]) -> None:
+    def __init__(self, channels: Callable[[], Mapping[str, ChannelWithSource]]) -> None:
         self._channels = channels
         self._retried: set[str] = set()
 
     def owns(self, subject: str) -> bool:
         return not subject.startswith("users.") and subject.endswith(_KEY)
 
-    def _find(self, subject: str) -> ChannelWithPassword | None:
+    def _find(self, subject: str) -> ChannelWithSource | None:
         return next((each for name, each in self._channels().items() if password_subject(name) == subject), None)
 
     def describe(self, files: NodeFiles, noted: Collection[str]) -> Mapping[str, Statement]:

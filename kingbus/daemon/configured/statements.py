@@ -21,7 +21,6 @@ from kingbus.base.pb.command_pb2 import FileNote, Sealed
 from kingbus.base.security.secrets import ClusterKeyring, Secret, WrongKeyError
 
 _NOTE_CIPHER_CONTEXT: Final = "file-note"
-
 _OFFER_CIPHER_CONTEXT: Final = "file-offer"
 
 Values = Mapping[str, str | Secret]

@@ -7,7 +7,7 @@ not delay commits.
 import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import KW_ONLY, asdict, dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -54,37 +54,31 @@ class _ActiveFileOffer:
     """
 
 
+@dataclass(eq=False, repr=False)
 class DataFileDonorService:
     """Serves this member's data files to lagging peers that copy the files instead of replaying the Raft log. Each peer
     gets its own fixed set of files, called an offer.
     """
 
-    def __init__(
-        self,
-        data_dir: Path,
-        *,
-        node: RaftDriver,
-        transport: Transport,
-        store: RaftLogStore,
-        database: StateStore,
-        are_commits_waiting: Callable[[], bool],
-        runner: ThreadRunner,
-    ) -> None:
-        self._data_dir = data_dir
-        self._node = node
-        self._store = store
-        self._database = database
-        self._are_commits_waiting = are_commits_waiting
-        self._runner = runner
+    data_dir: Path
+    _: KW_ONLY
+    node: RaftDriver
+    transport: Transport
+    store: RaftLogStore
+    database: StateStore
+    are_commits_waiting: Callable[[], bool]
+    runner: ThreadRunner
+
+    def __post_init__(self) -> None:
         self._gifts: dict[int, _ActiveFileOffer] = {}
         self._offering = trio.Lock()
         self._offered = BroadcastNotification()
         self._seen_applied = 0
         self._busy_until = float("-inf")
-        transport.register(calls.DONOR_STATUS_RPC_METHOD, self._handle_donor_status)
-        transport.register(calls.OFFER_FILES_RPC_METHOD, self._handle_offer_files_request)
-        transport.register(calls.READ_FILE_RPC_METHOD, self._handle_read_file_request)
-        transport.register(calls.RELEASE_FILES_RPC_METHOD, self._handle_release_files_request)
+        self.transport.register(calls.DONOR_STATUS_RPC_METHOD, self._handle_donor_status)
+        self.transport.register(calls.OFFER_FILES_RPC_METHOD, self._handle_offer_files_request)
+        self.transport.register(calls.READ_FILE_RPC_METHOD, self._handle_read_file_request)
+        self.transport.register(calls.RELEASE_FILES_RPC_METHOD, self._handle_release_files_request)
 
     async def run(self) -> None:
         """Periodically release the files that are kept for a peer's download if that peer has gone silent or the files
@@ -108,28 +102,28 @@ class DataFileDonorService:
 
     async def _should_release_offered_files(self, member_id: int, gift: _ActiveFileOffer) -> bool:
         is_idle = trio.current_time() > gift.last_request_at + FILE_OFFER_IDLE_SECONDS_MAX
-        if is_idle or self._node.peers.is_process_down(member_id):
+        if is_idle or self.node.peers.is_process_down(member_id):
             return True
-        gift.retained_disk_bytes = await self._runner(gift.file_reader.deleted_open_file_bytes)
-        return gift.retained_disk_bytes > self._store.index_bytes + 2 * self._store.segment_bytes
+        gift.retained_disk_bytes = await self.runner(gift.file_reader.deleted_open_file_bytes)
+        return gift.retained_disk_bytes > self.store.index_bytes + 2 * self.store.segment_bytes
 
     async def _reserve_space_for_offered_files(self) -> None:
         held = sum(each.retained_disk_bytes for each in self._gifts.values())
         if held:
             # Ignore a disk error here, because the next write to the log reports it.
             with suppress(OSError):
-                await self._runner(partial(self._store.reserve_temporary_space, held, to="offers"))
+                await self.runner(partial(self.store.reserve_temporary_space, held, to="offers"))
         else:
-            self._store.reserve_temporary_space(0, to="offers")
+            self.store.reserve_temporary_space(0, to="offers")
 
     async def _close_offer(self, member_id: int) -> None:
         if (gift := self._gifts.pop(member_id, None)) is not None:
             with trio.CancelScope(shield=True):
-                await self._runner(gift.file_reader.close)
+                await self.runner(gift.file_reader.close)
 
     def _reason_to_refuse_file_copy(self) -> str:
-        node = self._node
-        if self._store.corruption_message or self._database.corruption_message:
+        node = self.node
+        if self.store.corruption_message or self.database.corruption_message:
             return "the peer cannot be copied from, because its files are damaged"
         if node.gate.is_copying or node.is_behind_known_membership or node.status().is_installing:
             return "the peer cannot be copied from, because it is catching up itself"
@@ -137,9 +131,9 @@ class DataFileDonorService:
 
     async def _handle_donor_status(self, caller: int, _body: bytes) -> bytes:
         standing = DonorStatus(
-            first=self._store.first_index(),
-            applied=self._node.applied,
-            leads=self._node.role == "leader",
+            first=self.store.first_index(),
+            applied=self.node.applied,
+            leads=self.node.role == "leader",
             recipients=len(self._gifts.keys() - {caller}),
             refusal=self._reason_to_refuse_file_copy(),
         )
@@ -152,19 +146,19 @@ class DataFileDonorService:
             if refusal := self._reason_to_refuse_file_copy():
                 raise CallRefusedError(calls.UNUSABLE_DONOR_STATUS, refusal)
             with _refuse_call_on_storage_error():
-                donor = await self._runner(FileCopyDonor, self._data_dir, self._store, self._database)
+                donor = await self.runner(FileCopyDonor, self.data_dir, self.store, self.database)
             self._gifts[caller] = _ActiveFileOffer(token=token, file_reader=donor, last_request_at=trio.current_time())
             self._offered.notify_all_waiters()
-        self._seen_applied = self._node.applied
+        self._seen_applied = self.node.applied
         _log.info("offering files", member=f"{caller:x}", index=donor.offer.applied)
         return donor.offer.encode()
 
     async def _handle_read_file_request(self, caller: int, body: bytes) -> bytes:
         asked = _parse_request_body(body, token=int, name=str, offset=int, length=int)
         gift, now = self._require_open_offer(caller, asked["token"]), trio.current_time()
-        if self._node.applied != self._seen_applied:
-            self._seen_applied, self._busy_until = (self._node.applied, now + THROTTLE_AFTER_COMMIT_SECONDS)
-        is_busy = now < self._busy_until and self._are_commits_waiting()
+        if self.node.applied != self._seen_applied:
+            self._seen_applied, self._busy_until = (self.node.applied, now + THROTTLE_AFTER_COMMIT_SECONDS)
+        is_busy = now < self._busy_until and self.are_commits_waiting()
         length = min(
             asked["length"], calls.FILE_COPY_BUSY_READ_BYTES_MAX if is_busy else calls.FILE_COPY_READ_BYTES_MAX
         )
@@ -176,7 +170,7 @@ class DataFileDonorService:
                 # lock.
             ).file_reader
             with _refuse_call_on_storage_error():
-                data = await self._runner(donor.read_file_range, asked["name"], asked["offset"], length)
+                data = await self.runner(donor.read_file_range, asked["name"], asked["offset"], length)
         return (calls.BUSY if is_busy else calls.QUIET) + data
 
     async def _handle_release_files_request(self, caller: int, body: bytes) -> bytes:
@@ -186,10 +180,10 @@ class DataFileDonorService:
         try:
             if isinstance(index := asked.get("damaged"), int):
                 with _refuse_call_on_storage_error():
-                    await self._runner(donor.check_reported_damage, index)
+                    await self.runner(donor.check_reported_damage, index)
         finally:
             with trio.CancelScope(shield=True):
-                await self._runner(donor.close)
+                await self.runner(donor.close)
         return b""
 
     def _require_open_offer(self, caller: int, token: int) -> _ActiveFileOffer:

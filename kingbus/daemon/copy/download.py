@@ -38,69 +38,56 @@ from kingbus.transport.transport import Transport
 _log = log.get_logger("copy")
 
 FILE_OFFER_RPC_SECONDS_MAX: Final = 30.0
-
 FILE_READ_RPC_SECONDS_MAX: Final = 10.0
-
 RELEASE_FILES_RPC_SECONDS_MAX: Final = 1.0
-
 PROGRESS_LOG_INTERVAL_SECONDS: Final = 5.0
 
 READS_IN_FLIGHT_MAX: Final = CONNECTIONS_MAX
 """The maximum number of parallel read requests while a member downloads a peer's data files. Each request uses its own
 connection.
 """
-
 UNWRITTEN_CHUNKS_MAX: Final = 2 * READS_IN_FLIGHT_MAX
 """While a member downloads a peer's data files, the maximum number of chunks that are requested but not yet written to
 disk. They total 8 MiB.
 """
-
 CHUNKS_PER_DISK_WRITE_MAX: Final = 4
 """The maximum number of downloaded chunks that are merged into one disk write. Merging saves switches to the worker
 thread.
 """
-
 INITIAL_READS_IN_FLIGHT: Final = 4
 """The limit of parallel read requests at the start of a download from a peer, before the first reply shows how fast the
 network is.
 """
-
 IDLE_DONOR_READS_IN_FLIGHT_MIN: Final = 4
 """The fewest parallel read requests to a peer that is not handling semi-sync commits, so that the peer can read files
 while this member writes them.
 """
-
 IGNORED_ROUND_TRIP_SECONDS: Final = 0.01
 """This many seconds are subtracted from the measured round-trip time to a peer, so that a nearby peer under load is not
 treated as distant and sent more parallel reads.
 """
-
 LATENCY_PER_PARALLEL_READ_SECONDS: Final = 0.0025
 """A download from a peer keeps one more read request in flight for each such interval in the round-trip time, which is
 enough for 100 MB/s.
 
 A distant member therefore sends the peer no more reads per second than a nearby member does.
 """
-
 SLOW_READ_SECONDS: Final = 2.5
 """If a read request to a peer takes longer than this, the network counts as congested and fewer requests are sent in
 parallel. The value is a quarter of the request's timeout.
 """
-
 BUSY_READ_DELAY_SECONDS_MAX: Final = 0.25
 """While the peer handles semi-sync commits, a file read that exceeds the round-trip time by this much already signals
 congestion.
 
 The limit is strict because Raft's appends and heartbeats may share the network link and would be delayed too.
 """
-
 BUSY_PAUSE_TO_READ_TIME_RATIO: Final = 2.0
 """While the peer handles semi-sync commits, each read of its files is followed by a pause of this many times the read's
 duration.
 
 The network round-trip time is subtracted from the pause, because the peer is already idle during that time.
 """
-
 PAUSE_SECONDS_MAX: Final = 0.05
 
 

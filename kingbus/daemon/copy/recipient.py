@@ -39,23 +39,17 @@ from kingbus.transport.transport import Transport
 _log = log.get_logger("copy")
 
 RAFT_LAG_POLL_SECONDS: Final = 1.0
-
 DONOR_STATUS_CALL_SECONDS_MAX: Final = 2.0
-
 ROUND_TRIP_SAMPLES: Final = 4
 """The number of requests used to measure the round-trip time to a peer, of which the quickest counts.
 
 One request is not enough: the first may have to open a connection, and any request may find the peer busy.
 """
-
 DOWNLOAD_RETRY_SECONDS: Final = 0.25
-
 DONOR_SEARCH_SECONDS_MAX: Final = 5.0
 """How long a lagging member declines the leader's Raft entries while it looks for a peer whose files it can copy."""
-
 FAILED_DOWNLOAD_ATTEMPTS_MAX: Final = 5
 """A member stops trying to download a peer's data files after this many failed attempts that made no progress."""
-
 COPY_RETRY_SECONDS_MIN, COPY_RETRY_SECONDS_MAX = 10.0, 600.0
 """The range of the backoff in seconds before a lagging member looks again for a peer whose files it can copy. Meanwhile
 the member replays the Raft log.
@@ -67,12 +61,10 @@ entries.
 
 Replaying this many entries takes about 3 s, several times as long as the internal restart that installs a copy.
 """
-
 REPLAY_TO_INDEX_COPY_COST_RATIO: Final = 20
 """The cost of replaying one Raft entry, relative to the cost of copying that entry's rows in a peer's index database.
 This lower bound is used to decide whether copying a peer's files is cheaper than replaying the log.
 """
-
 ROUND_TRIP_TOLERANCE_SECONDS: Final = 0.03
 """When a member chooses the peer whose files to copy, round-trip times that differ by less than this count as equal,
 because load alone varies them by as much.

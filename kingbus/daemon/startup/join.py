@@ -66,14 +66,10 @@ from kingbus.transport.tls import client_context
 # A joining node waits this long for the cluster to add it. The value matches the cluster's own time limit for a
 # membership change.
 JOIN_REQUEST_SECONDS_MAX: Final = 40.0
-
 JOIN_ATTEMPTS_PER_MEMBER_MAX: Final = 3
 """How many times a joining node sends its join request to each existing cluster member before it gives up."""
-
 JOIN_RETRY_SECONDS: Final = 0.1
-
 SELF_CREATED_TOKEN_TTL_SECONDS: Final = 600
-
 _TOKENS_UNSUPPORTED_STATUSES: Final = frozenset({409, 503})
 """The HTTP statuses with which the admin API signals that it cannot create a join token, because the member uses no
 TLS, or because the cluster cannot store one now.

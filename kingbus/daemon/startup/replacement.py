@@ -52,12 +52,10 @@ new cluster.
 
 This leaves time for a member whose previous connection attempt must first time out.
 """
-
 LOOPBACK_PEER_CONNECT_WAIT_SECONDS: Final = 1.2 * INVITATION_INTERVAL_SECONDS
 """How long a node with an empty data directory and a loopback address waits for an existing member to connect. The wait
 is short because failed connection attempts on loopback need no timeout.
 """
-
 INVITATION_WAIT_SECONDS: Final = 5.0
 """How long a node waits for the invitation once somebody has connected to it."""
 

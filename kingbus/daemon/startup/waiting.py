@@ -45,15 +45,11 @@ _log = log.get_logger("daemon")
 
 UNNOTICED_SECONDS = 2.5
 """How long a start may wait, beyond listening for invitations, before the node says that it waits."""
-
 REMINDER_SECONDS = 60.0
-
 FILE_POLL_SECONDS = 2.0
 
 POLL_SECONDS = 0.25
-
 QUIET_SECONDS = 3.0
-
 _SIGNS_OF_A_MEMBER = (
     IDENTITY_FILE,
     MEMBERS_AT_JOIN_FILE,

@@ -7,6 +7,7 @@ Both come from configured files if there are any. Otherwise the server certifica
 
 import ssl
 from collections.abc import Callable, Iterable
+from dataclasses import KW_ONLY, dataclass
 from functools import partial
 
 from kingbus.base.security.authority import AuthorityLineage
@@ -24,28 +25,24 @@ ServerCertificate = CertificateAndKey | GeneratedCertificate | None
 ClientAuthorities = CaCertificateBundle | AuthorityLineage | None
 
 
+@dataclass(eq=False, repr=False)
 class ReplicaPortTlsManager:
     """Manages the server certificate and the TLS contexts that all of a node's MySQL listeners use for connections from
     replicas.
     """
 
-    def __init__(
-        self,
-        settings: ServerTls,
-        credentials: Credentials,
-        runner: BlockingCallRunner,
-        *,
-        issuer: CertificateIssuer,
-        listeners: Callable[[], Iterable[BinlogServer]],
-    ) -> None:
-        self._settings = settings
-        self._configured = credentials.server_pair
-        self._configured_clients = credentials.server_clients
-        self._runner = runner
+    settings: ServerTls
+    credentials: Credentials
+    runner: BlockingCallRunner
+    _: KW_ONLY
+    issuer: CertificateIssuer
+    listeners: Callable[[], Iterable[BinlogServer]]
+
+    def __post_init__(self) -> None:
+        self._configured = self.credentials.server_pair
+        self._configured_clients = self.credentials.server_clients
         self._made: GeneratedCertificate | None = None
         self.login_key = LoginRsaKey()
-        self._issuer = issuer
-        self._listeners = listeners
         self._used = shown, clients = self._certificate_and_client_cas()
         self.context, self.asking_context = self._contexts(shown, clients)
         """The TLS contexts for connections from replicas. `context` is the default, and `asking_context` also requests
@@ -59,7 +56,7 @@ class ReplicaPortTlsManager:
     @property
     def is_required(self) -> bool:
         """Whether clients must use TLS."""
-        return self._settings.is_required
+        return self.settings.is_required
 
     @property
     def revoked_certificates(self) -> RevokedClientCertificates:
@@ -67,7 +64,7 @@ class ReplicaPortTlsManager:
         revocation list has revoked them.
         """
         clients = self._configured_clients
-        return self._issuer.revoked().with_revocation_lists(
+        return self.issuer.revoked().with_revocation_lists(
             clients.value.revocation_lists if clients is not None else ()
         )
 
@@ -78,7 +75,7 @@ class ReplicaPortTlsManager:
         A certificate from the configuration file takes precedence over the generated certificate, but the RSA key is
         always used.
         """
-        await self._runner(self.login_key.replace, made.login_rsa_key)
+        await self.runner(self.login_key.replace, made.login_rsa_key)
         self._made = made
         await self._rebuild_tls_contexts()
 
@@ -90,8 +87,8 @@ class ReplicaPortTlsManager:
         """
         for kept in (self._configured, self._configured_clients):
             if kept is not None:
-                await self._runner(kept.refresh)
-        for server in self._listeners():
+                await self.runner(kept.refresh)
+        for server in self.listeners():
             server.set_revoked_certificates(self.revoked_certificates)
         await self._rebuild_tls_contexts()
 
@@ -99,21 +96,21 @@ class ReplicaPortTlsManager:
         """Return the server certificate to present to MySQL replicas, and the CAs that verify their client
         certificates. Both are None if TLS is disabled.
         """
-        if not self._settings.is_tls_allowed:
+        if not self.settings.is_tls_allowed:
             return None, None
         shown = self._configured.value if self._configured is not None else self._made
         clients = self._configured_clients
-        return shown, clients.value if clients is not None else self._issuer.authority_lineage()
+        return shown, clients.value if clients is not None else self.issuer.authority_lineage()
 
     async def _rebuild_tls_contexts(self) -> None:
         shown, clients = sources = self._certificate_and_client_cas()
         if shown is self._used[0] and clients == self._used[1]:
             return
-        contexts = await self._runner(self._contexts, shown, clients)
+        contexts = await self.runner(self._contexts, shown, clients)
         self._used = sources
         self.context, self.asking_context = contexts
         self.fingerprint = shown.fingerprint if shown is not None else b""
-        for server in self._listeners():
+        for server in self.listeners():
             server.ssl_context, server.asking_context = contexts
             server.fingerprint = self.fingerprint
 
@@ -143,7 +140,7 @@ class ReplicaPortTlsManager:
         """Yield the expiry time and any load error of the certificate that is presented to MySQL replicas, and any load
         error of the client CA file.
         """
-        if not self._settings.is_tls_allowed:
+        if not self.settings.is_tls_allowed:
             return
         if self._configured is not None:
             pair = self._configured.value

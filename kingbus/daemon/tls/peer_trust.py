@@ -10,6 +10,7 @@ that track the key depend on Raft.
 
 import time
 from collections.abc import Awaitable, Callable, Collection
+from dataclasses import KW_ONLY, dataclass
 from typing import Protocol
 
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
@@ -22,6 +23,7 @@ from kingbus.daemon.cluster_view import ClusterView
 _log = log.get_logger("daemon")
 
 
+@dataclass(eq=False, repr=False)
 class PeerCertificateRule:
     """Makes TLS certificates mandatory between members once every member has a certificate, by recording that rule in
     the Raft log.
@@ -31,22 +33,15 @@ class PeerCertificateRule:
     start. A standalone node never proposes the rule.
     """
 
-    def __init__(
-        self,
-        view: ClusterView,
-        *,
-        assumed: bool,
-        require: Callable[[], Awaitable[None]],
-        renew: Callable[[], None],
-        remember: Callable[[], Awaitable[None]],
-        is_standalone: bool = False,
-    ) -> None:
-        self._view = view
-        self._is_standalone = is_standalone
-        self._assumed = assumed
-        self._require = require
-        self._renew = renew
-        self._remember = remember
+    view: ClusterView
+    _: KW_ONLY
+    assumed: bool
+    require: Callable[[], Awaitable[None]]
+    renew: Callable[[], None]
+    remember: Callable[[], Awaitable[None]]
+    is_standalone: bool = False
+
+    def __post_init__(self) -> None:
         self._is_remembered = False
         self._is_used = self.is_required
 
@@ -57,10 +52,10 @@ class PeerCertificateRule:
         Once true, this stays true, even if installing a Raft snapshot temporarily resets the replicated state to a time
         before that rule.
         """
-        stored = self._view.state().peer_tls
+        stored = self.view.state().peer_tls
         if stored is not None and stored.required:
-            self._assumed = True
-        return self._assumed
+            self.assumed = True
+        return self.assumed
 
     def newcomers(self) -> Collection[int]:
         """Return the ids of members that were added but have never run, and so may lack the cluster key and a TLS
@@ -68,8 +63,8 @@ class PeerCertificateRule:
 
         Members that joined with a token are left out, because they received the key when they joined.
         """
-        known, cluster = self._view.state(), self._view.cluster()
-        if self._view.applied() < cluster.index:
+        known, cluster = self.view.state(), self.view.cluster()
+        if self.view.applied() < cluster.index:
             # Exempt no member from the certificate requirement for now. Right after a Raft snapshot, the replicated
             # state does not yet show which members have run before.
             return ()
@@ -77,14 +72,14 @@ class PeerCertificateRule:
         return {
             each.id
             for each in cluster
-            if each.id not in known.members and each.name not in has_key and not self._view.has_heard(each.id)
+            if each.id not in known.members and each.name not in has_key and not self.view.has_heard(each.id)
         }
 
     def members_lacking_certificates(self) -> list[str]:
         """Return the names of the cluster members that have not yet announced a TLS certificate for connections between
         members.
         """
-        return members_without_certificates(self._view.cluster(), self._view.state())
+        return members_without_certificates(self.view.cluster(), self.view.state())
 
     async def step(self) -> None:
         """Make TLS certificates mandatory between members once every member has one.
@@ -96,17 +91,17 @@ class PeerCertificateRule:
         if self.is_required:
             if not self._is_used:
                 self._is_used = True
-                self._renew()
+                self.renew()
                 _log.info("members must have certificates from now on")
             if not self._is_remembered:
-                await self._remember()
+                await self.remember()
                 self._is_remembered = True
-        elif self._view.leads() and not (self._is_standalone or self.members_lacking_certificates() or self._admits()):
-            await self._require()
+        elif self.view.leads() and not (self.is_standalone or self.members_lacking_certificates() or self._admits()):
+            await self.require()
 
     def _admits(self) -> bool:
         """Tell whether a node is being added with a token. It would miss a rule that followed, and be locked out."""
-        index, tokens = self._view.cluster().index, self._view.state().join_tokens.values()
+        index, tokens = self.view.cluster().index, self.view.state().join_tokens.values()
         return any(each.used_by and each.members_index == index and each.expires > time.time() for each in tokens)
 
 

@@ -1,10 +1,13 @@
 """Which failures of a task end the node, and how the others are retried."""
 
+from importlib.util import find_spec
+
 import pytest
 import trio
 
 from kingbus.base.pb.command_pb2 import Command
 from kingbus.cluster.storage.errors import FatalStorageError
+from kingbus.daemon import side_tasks
 from kingbus.daemon.side_tasks import TASK_FAILURE_CLEAR_SECONDS, BackgroundTaskSupervisor, run_reconcile_loop
 from kingbus.relay.state.command import encode_command
 
@@ -46,3 +49,9 @@ async def test_failing_reconcile_step_does_not_delay_the_other_steps(autojump_cl
         await run_reconcile_loop({"broken": broken, "sound": sound}, trio.Event, tasks)
     assert 1 < calls.count("broken") < calls.count("sound") / 2
     assert len(list(tasks.problems())) == 1
+
+
+@pytest.mark.parametrize("name", sorted({*side_tasks._FATAL_MODULE_PREFIXES, *side_tasks._NON_FATAL_MODULES}))
+def test_modules_that_decide_whether_an_assertion_ends_the_node_exist(name):
+    """After a rename, a failed assertion there would only restart a task."""
+    assert find_spec(name.removesuffix(".")) is not None
