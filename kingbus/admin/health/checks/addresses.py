@@ -19,7 +19,6 @@ from kingbus.base.texts import (
     quote_shell_word,
 )
 from kingbus.mysql.protocol.versions import parse_server_version
-from kingbus.relay.state.instances import ROLE_REPLICA
 
 _USABLE_VERDICTS: Final = ("ready", "behind", "unchecked")
 """From best to worst. Without a guard a sound replica is `unchecked`; the promotion checks it."""
@@ -85,7 +84,7 @@ def list_uncompared_candidates(report: ClusterHealthReport) -> Iterator[tuple[st
     """Yield the subject and the text of each note. A suspect server gets none, because it has a problem."""
     for channel, source in receiver_status_by_channel(report).items():
         for row in () if is_managed(source) else source.get("instances") or ():
-            is_candidate = row["role"] == ROLE_REPLICA and row["may_promote"] and not row["lacks"]
+            is_candidate = row["role"] == "replica" and row["may_promote"] and not row["lacks"]
             if is_candidate and not row.get("verified_at"):
                 command = add_channel_option_to_commands(format_instance_verify_command(row["address"]), channel)
                 yield f"rows of {row['address']}", f"{_NEVER_COMPARED}. To compare them, reading every table: {command}"
