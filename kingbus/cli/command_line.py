@@ -8,7 +8,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
+    from kingbus.admin.api.client import AdminClient
     from kingbus.admin.health.report import ClusterHealthReport
+    from kingbus.base.api_types import ArchiveData
     from kingbus.base.errors import ConfigProblem
     from kingbus.daemon.config import Config
     from kingbus.daemon.config.credentials import Credentials
@@ -82,6 +84,8 @@ class CommandLine(Group):
 
     def __init__(self) -> None:
         super().__init__("A MySQL binlog relay cluster.")
+        self.fetch_archive_status: Callable[[AdminClient], ArchiveData | None] = lambda _: None
+        """Fills in the archive's part of the report that `kingbus status` and `kingbus doctor` judge."""
         self.status_tables: list[Callable[[ClusterHealthReport, bool], None]] = []
         """Each prints a table of `kingbus status` after that of the replicas. The flag is set for the brief form."""
         self.examine_servers: Callable[[str, Path | None, OperatorAccount], ServerExamination] | None = None

@@ -221,7 +221,7 @@ def fetch_cluster_health_report(admin: str, token_file: Path | None) -> ClusterH
             "node": node,
             "cluster": api.get_cluster(),
             "server": api.get_binlog_server_status(),
-            "archive": api.get_archive(),
+            "archive": features.registered().fetch_archive_status(api),
             "source": _fetch_default_source_status(api),
             "channels": [],
             "cluster_status": None,

@@ -36,6 +36,7 @@ def register(line: CommandLine) -> None:
     storage.list_in_help({"Rebuild a lost cluster": "restore"})
     storage.common_options["restore"] = "--from --config"
 
+    line.fetch_archive_status = lambda api: api.get_archive()
     line.status_tables.append(_show_in_status)
     line.config_problems.append(find_google_file_problems)
     line.config_warnings.append(find_key_warnings)
