@@ -62,7 +62,8 @@ def next_promotion_step(observed: PromotionObservations) -> PromotionStep:
     # Wait if the relay cannot query the server being promoted, unless the relay already replicates from that server.
     # Replication proves that the server is reachable, and may be using the only connection that the relay's MySQL
     # account is allowed.
-    if observed.verdict.verdict == "unreachable" and not _is_relay_replicating_candidate(observed):
+    is_pulled_from = observed.relay.is_changed and observed.relay.status == "running"
+    if observed.verdict.verdict == "unreachable" and not is_pulled_from:
         return PromotionStep(
             PromotionStepKind.WAIT,
             f"the relay cannot query the replica that is being promoted: {observed.verdict.reason}",
@@ -92,10 +93,6 @@ def _would_hung_source_confirm_commits(observed: PromotionObservations) -> bool:
         return False
     settings = relay.former_source_semi_sync_settings or {}
     return not would_block_commits_for_seconds(settings, BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS)
-
-
-def _is_relay_replicating_candidate(observed: PromotionObservations) -> bool:
-    return observed.relay.is_changed and observed.relay.status == "running"
 
 
 def _next_step_before_switch(observed: PromotionObservations) -> PromotionStep:

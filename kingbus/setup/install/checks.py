@@ -40,8 +40,11 @@ def require_own_host(host: str) -> None:
 def require_free_ports(config: Config) -> None:
     """Raise SetupError unless the node can listen, at an address that other nodes can reach."""
     widened = config.peer_url.address.host if needs_all_addresses(config, is_installed=True) else None
-    if widened is None:
-        _require_reachable(config)
+    if widened is None and is_closed_to_members(config):
+        raise SetupError(
+            f"{config.peer_url.address.host} is a loopback address, which the other nodes cannot reach",
+            hint="prepare the site with the machine's name or network address in --nodes",
+        )
     addresses = {
         "peer-url": config.peer_url.address,
         "admin-url": config.admin_listen_address,
@@ -54,14 +57,6 @@ def require_free_ports(config: Config) -> None:
                 open_bound_socket(replace(address, host="*") if address.host == widened else address, what=key).close()
         except ListenError as error:
             raise SetupError(str(error), hint="`ss -ltnp` shows what listens there") from None
-
-
-def _require_reachable(config: Config) -> None:
-    if is_closed_to_members(config):
-        raise SetupError(
-            f"{config.peer_url.address.host} is a loopback address, which the other nodes cannot reach",
-            hint="prepare the site with the machine's name or network address in --nodes",
-        )
 
 
 def list_selinux_warnings(root: Path, listener_port: int) -> Iterator[str]:
