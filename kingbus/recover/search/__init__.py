@@ -6,7 +6,7 @@
 | `prefilter`, `scanner`, `descriptions` | finding and describing the matching transactions |
 | `renames` | earlier and later names of the searched tables |
 | `connections` | the connection ids of transactions, and source restarts |
-| `times`, `commit_times` | parsing times, and computing commit times |
+| `commit_times` | computing commit times |
 | `time_search` | the binlog position for a time, and out-of-order commit times near it |
 | `stop_position` | the position at which a point-in-time recovery stops |
 | `limits` | what a search cannot find |
