@@ -12,8 +12,8 @@
 | `copy`, `reopening` | copying a peer's files; closing the node to replace its own |
 | `comparison` | finding members whose logs differ |
 | `side_tasks` | what the failure of a task means if commits do not need it; the loop that applies settings |
-| `cluster_view`, `channel_view` | queries about the cluster, and across all channels |
-| `channel`, `channels` | one channel; all channels, and what the failure of one means |
+| `cluster_view` | queries about the cluster |
+| `channel`, `channels` | one channel; all channels, queries across them, and what the failure of one means |
 | `configured` | how the settings of the file get into the log |
 | `host_names` | the names that the node looks up before it needs them |
 | `tls` | the node's certificates |
@@ -29,6 +29,6 @@
 | `packer` | when closed segments are packed |
 | `log_repairer` | repairing a damaged log, with entries from peers |
 | `replay`, `freshness` | the reserve and the logins of a member that catches up |
-| `node_problems`, `measures`, `gauges`, `problem_gauge` | what the node reports about itself |
+| `measures`, `gauges`, `problem_gauge` | what the node reports about itself |
 | `supervisor` | the `ready` line, and systemd |
 """

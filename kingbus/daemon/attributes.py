@@ -7,7 +7,7 @@ from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.base.pb.command_pb2 import MemberAttributes
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.daemon.authentication import ClusterAuthRequirementTracker
-from kingbus.daemon.channel_view import AllChannelsView
+from kingbus.daemon.channels import ChannelManager
 from kingbus.daemon.cluster_view import ClusterView
 
 
@@ -26,7 +26,7 @@ class MemberAttributePublisher:
     view: ClusterView
     keys: ClusterKeyDistributor
     encrypts: bool
-    channels: AllChannelsView
+    channels: ChannelManager
     authentication: ClusterAuthRequirementTracker
     store: Callable[[MemberAttributes], Awaitable[None]]
 

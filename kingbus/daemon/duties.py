@@ -17,7 +17,7 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.tasks import run_for_each
 from kingbus.cluster.node.fitness import SourceAccessLevel, VoterHealth
 from kingbus.cluster.storage.damage import DamagedSegmentTracker
-from kingbus.daemon.channel_view import AllChannelsView
+from kingbus.daemon.channels import ChannelManager
 from kingbus.daemon.full_disk import DiskSpaceMonitor
 from kingbus.relay.source.reach.monitor import SourceReachabilityMonitor
 from kingbus.transport.transport import Transport
@@ -35,7 +35,7 @@ class LeaderFitnessChecker:
     """
 
     def __init__(
-        self, *, transport: Transport, room: DiskSpaceMonitor, channels: AllChannelsView, damages: DamagedSegmentTracker
+        self, *, transport: Transport, room: DiskSpaceMonitor, channels: ChannelManager, damages: DamagedSegmentTracker
     ) -> None:
         self._damages = damages
         self._transport = transport

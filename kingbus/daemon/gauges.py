@@ -6,7 +6,7 @@ from kingbus import __version__
 from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.base import metrics
 from kingbus.cluster.storage.log import RaftLogStore
-from kingbus.daemon.channel_view import AllChannelsView
+from kingbus.daemon.channels import ChannelManager
 from kingbus.daemon.tls.certificates import NodeCertificateManager
 from kingbus.relay.retention.purger import BinlogPurger
 from kingbus.relay.state.promotion import PROMOTION_DONE, get_last_failover_time
@@ -20,7 +20,7 @@ class ScrapeTimeGauges:
     admin_operations: AdminOperationRegistry
     certificates: NodeCertificateManager
     binlog_purger: BinlogPurger
-    channels: AllChannelsView
+    channels: ChannelManager
 
     def refresh(self) -> None:
         """Update the gauges from the node's current state."""

@@ -7,7 +7,7 @@ MySQL error, or else error 1105. Passwords are hashed before they leave this nod
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, replace
+from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
@@ -78,56 +78,40 @@ before MySQL 8.0.
 """
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class AdminSqlStatementExecutor:
     """Executes administrative SQL statements, such as START REPLICA or CREATE USER, for one replication channel.
 
-    `operations` returns this node's admin operations, and `receiver` its local replication status. `own_users` returns
-    the accounts that `server start` created on this node. `users_applied` is called after the users in the Raft log
-    have changed.
+    `channel` is that channel's name, and `others` returns the executors of the other channels by name.
+    `own_receiver` returns this node's local replication status. `own_users` returns the accounts that `server start`
+    created on this node, and `cluster_users` the cluster-wide ones. `users_applied` is called after the users in the
+    Raft log have changed.
     """
 
-    def __init__(
-        self,
-        *,
-        operations: Callable[[], AdminOperationRegistry],
-        state: Callable[[], RelayState],
-        receiver: Callable[[], ReceiverStatus],
-        own_users: Callable[[], Sequence[User]],
-        users_applied: Callable[[], None],
-        runner: ThreadRunner,
-        users: Callable[[], Mapping[str, User]],
-        channel: str = "",
-        others: Callable[[], Mapping[str, AdminSqlStatementExecutor]] = dict,
-    ) -> None:
-        """Set up the execution of administrative SQL statements for the replication channel named `channel`.
-
-        `state` returns that channel's state, `users` returns the cluster-wide accounts, and `others` returns the
-        `AdminSqlStatementExecutor` objects of the other channels by name.
-        """
-        self._channel = channel
-        self._others = others
-        self._cluster_users = users
-        self._operations = operations
-        self._state = state
-        self._receiver = receiver
-        self._own_users = own_users
-        self._users_applied = users_applied
-        self._runner = runner
-        self._hashing = trio.Lock()
+    operations: AdminOperationRegistry
+    state: Callable[[], RelayState]
+    own_receiver: Callable[[], ReceiverStatus]
+    own_users: Callable[[], Sequence[User]]
+    users_applied: Callable[[], None]
+    runner: ThreadRunner
+    cluster_users: Callable[[], Mapping[str, User]]
+    channel: str = ""
+    others: Callable[[], Mapping[str, AdminSqlStatementExecutor]] = dict
+    _hashing: trio.Lock = field(default_factory=trio.Lock, init=False)
 
     async def _forward_to_leader(self, method: str, path: str, body: object) -> Any:
-        return await self._operations().forward(method, path, self._add_channel_to_body(body))
+        return await self.operations.forward(method, path, self._add_channel_to_body(body))
 
     def _add_channel_to_body(self, body: object) -> object:
-        if not self._channel:
+        if not self.channel:
             return body
-        return {**(body if isinstance(body, dict) else {}), "channel": self._channel}
+        return {**(body if isinstance(body, dict) else {}), "channel": self.channel}
 
     def for_channel(self, name: str) -> AdminSqlStatementExecutor | None:
         """Return the `AdminSqlStatementExecutor` for the replication channel `name`, or None if this node has no such
         channel.
         """
-        return self if name == self._channel else self._others().get(name)
+        return self if name == self.channel else self.others().get(name)
 
     # --- receiver -------------------------------------------------------------------------------
 
@@ -136,9 +120,9 @@ class AdminSqlStatementExecutor:
         no leader answers.
         """
         try:
-            status = await self._operations().sources.receiver(self._channel, wait=False)
+            status = await self.operations.sources.receiver(self.channel, wait=False)
         except KingbusError:
-            return self._receiver()
+            return self.own_receiver()
         return ReceiverStatus(
             status=status["status"],
             error=status["error"],
@@ -148,15 +132,15 @@ class AdminSqlStatementExecutor:
 
     @property
     def _is_replication_started(self) -> bool:
-        config = self._state().source_config
+        config = self.state().source_config
         return config is not None and config.started
 
     async def change_source(self, change: SourceSettingsChange, *, is_admin: bool = False) -> None:
         """Execute CHANGE REPLICATION SOURCE TO."""
         body = asdict(change)
         try:
-            named = SqlSourceChange(channel=self._channel, addresses=self._source_address_in_change(body))
-            async with self._operations().added.around_request(named, is_admin):
+            named = SqlSourceChange(channel=self.channel, addresses=self._source_address_in_change(body))
+            async with self.operations.added.around_request(named, is_admin):
                 await self._run_request_on_leader(("PUT", CHANGE_SOURCE_PATH, body), conflict=io_thread_running_error())
         except MySQLError:
             raise
@@ -171,12 +155,12 @@ class AdminSqlStatementExecutor:
         with suppress(KingbusError):
             if change["host"]:
                 request = validated(ChangeSource, change)
-                return apply_change_source_sql(self._state().source_config, request).addresses[:1]
+                return apply_change_source_sql(self.state().source_config, request).addresses[:1]
         return []
 
     async def start_receiver(self) -> bool:
         """Execute START REPLICA, and return whether replication was stopped before."""
-        config = self._state().source_config
+        config = self.state().source_config
         if config is None or not config.addresses:
             raise no_source_configured_error()
         was_started = config.started
@@ -197,13 +181,13 @@ class AdminSqlStatementExecutor:
 
     async def check_table_filter(self, server_uuid: str, user: RelayUserAccount) -> None:
         """Refuse a replica that would miss cascaded changes, unless it has read as this user before."""
-        stored = self._cluster_users().get(user.key)
-        if stored is not None and get_table_filter_user(self._state().choice, server_uuid) != user.name:
-            await self._operations().build_capture_checker(self._channel).check_new_replica(stored)
+        stored = self.cluster_users().get(user.key)
+        if stored is not None and get_table_filter_user(self.state().choice, server_uuid) != user.name:
+            await self.operations.build_capture_checker(self.channel).check_new_replica(stored)
 
     async def record_table_filtered_replica(self, server_uuid: str, user: str) -> None:
         """Record that a replica receives only some tables, so that it is never promoted to source."""
-        if get_table_filter_user(self._state().choice, server_uuid):
+        if get_table_filter_user(self.state().choice, server_uuid):
             return
         try:
             await self._forward_to_leader("PUT", FILTERED_REPLICA_PATH, {"server_uuid": server_uuid, "user": user})
@@ -225,10 +209,10 @@ class AdminSqlStatementExecutor:
     async def wait_for_latest_users(self) -> None:
         """Wait until this node has applied all committed changes, so that its listeners know the current users."""
         try:
-            await self._operations().catch_up()
+            await self.operations.catch_up()
         except KingbusError as error:
             raise internal_error(error.explain()) from error
-        self._users_applied()
+        self.users_applied()
 
     async def write_audit_log_entry(
         self, change: str, *, by: ExecutingUser, refusal: str, names_channel: bool = False
@@ -236,9 +220,9 @@ class AdminSqlStatementExecutor:
         """Write an administrative SQL statement (`change`) to the audit log, with the user who ran it and the reason if
         it was refused.
         """
-        if self._channel and not names_channel:
-            change = f"{change} (channel {self._channel})"
-        await self._operations().audit.record_request(who=by.user, address=by.host, action=change, refusal=refusal)
+        if self.channel and not names_channel:
+            change = f"{change} (channel {self.channel})"
+        await self.operations.audit.record_request(who=by.user, address=by.host, action=change, refusal=refusal)
 
     # --- files ----------------------------------------------------------------------------------
 
@@ -273,7 +257,7 @@ class AdminSqlStatementExecutor:
         """List the accounts that may log in at this node: those from `kingbus server start`, and the
         cluster-wide ones.
         """
-        return list_users_for_listener(self._cluster_users(), self._own_users(), self._state().channel)
+        return list_users_for_listener(self.cluster_users(), self.own_users(), self.state().channel)
 
     async def change_users(self, order: UserStatement) -> Sequence[str]:
         """Execute CREATE USER, ALTER USER, DROP USER, GRANT or REVOKE."""
@@ -298,10 +282,10 @@ class AdminSqlStatementExecutor:
                 return []
         body = await self._build_change_users_body(order)
         try:
-            left_out: Sequence[str] = await self._operations().forward("PUT", CHANGE_USERS_PATH, body)
+            left_out: Sequence[str] = await self.operations.forward("PUT", CHANGE_USERS_PATH, body)
         except KingbusError as error:
             raise _to_mysql_user_error(order, error) from error
-        self._users_applied()
+        self.users_applied()
         return left_out
 
     async def _build_change_users_body(self, order: UserStatement) -> dict[str, Any]:
@@ -330,15 +314,15 @@ class AdminSqlStatementExecutor:
         """Return the keys (user name and host) of the accounts that are restricted to the replication channel numbered
         `within`, or of all accounts if `within` is 0.
         """
-        users = self._cluster_users()
+        users = self.cluster_users()
         return {key for key, user in users.items() if within in {0, user.channel}}
 
     def _current_listener_configs(self) -> dict[int, ServerConfig]:
         """Return the address and accounts of each node's port for replicas on this channel, keyed by member id. Nodes
         that were removed from the cluster are omitted.
         """
-        members = {each.id for each in self._operations().members.cluster()}
-        servers = self._state().servers.items()
+        members = {each.id for each in self.operations.members.cluster()}
+        servers = self.state().servers.items()
         return {number: server for number, server in servers if member_id_text(number) in members}
 
     def _node_local_account_keys(self, order: UserStatement) -> set[str]:
@@ -348,7 +332,7 @@ class AdminSqlStatementExecutor:
         Raises MySQLError if the statement also names an unknown account, because it takes several steps and must not
         fail halfway.
         """
-        if order.within not in {0, self._state().channel}:
+        if order.within not in {0, self.state().channel}:
             return set()
         keys = _account_keys_in_statement(order)
         own = node_local_user_names(self._current_listener_configs()) & keys
@@ -362,10 +346,10 @@ class AdminSqlStatementExecutor:
     ) -> None:
         try:
             for config in change(self._current_listener_configs()):
-                await self._operations().servers.store(config)
+                await self.operations.servers.store(config)
         except KingbusError as error:
             raise _to_mysql_user_error(order, error) from error
-        self._users_applied()
+        self.users_applied()
 
     async def _compute_password_verifiers(self, user: AccountSpecification) -> dict[str, str]:
         assert user.user is not None
@@ -379,7 +363,7 @@ class AdminSqlStatementExecutor:
             async with self._hashing:
                 made = await self._find_user_with_password(stored, user, native=native) if user.retain else None
                 if made is None:
-                    made = await self._runner(_build_user_with_password, user.user, user.password or "", native)
+                    made = await self.runner(_build_user_with_password, user.user, user.password or "", native)
         except PasswordHashError as error:
             raise password_policy_error() from error
         return encode_password_verifiers(made)
@@ -390,7 +374,7 @@ class AdminSqlStatementExecutor:
         """
         key = account_key(user.user or "", user.host)
         own = (each for server in self._current_listener_configs().values() for each in server.users)
-        found = (self._cluster_users().get(key), *own)
+        found = (self.cluster_users().get(key), *own)
         return [each for each in found if each is not None and get_user_account_key(each) == key]
 
     async def _find_user_with_password(
@@ -403,7 +387,7 @@ class AdminSqlStatementExecutor:
         the new one.
         """
         for each in stored:
-            if bool(each.native_verifier) == native and await self._runner(
+            if bool(each.native_verifier) == native and await self.runner(
                 matches_stored_password, each, user.password or ""
             ):
                 return each

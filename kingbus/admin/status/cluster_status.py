@@ -7,6 +7,7 @@ what is known about them. No leader is needed.
 import contextlib
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -127,6 +128,7 @@ class MemberAnswer(schema.Data):
         return is_explained or self.copying is not None
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class ClusterStatusCollector:
     """Builds the cluster-wide status by asking every node for a report about itself and its connected replicas.
 
@@ -136,34 +138,22 @@ class ClusterStatusCollector:
 
     TAG = "members"
 
-    def __init__(
-        self,
-        *,
-        version: str,
-        node: RaftDriver,
-        transport: Transport,
-        channels: Callable[[], Mapping[str, Channel]],
-        health: NodeHealthCallbacks,
-        backlogs: BacklogMeter,
-        seen: Callable[[], Sequence[ReplicaPurgeForecast]],
-        added: StatusAdditions,
-    ) -> None:
-        self._added = added
-        self._version = version
-        self._node = node
-        self._transport = transport
-        self._channels = channels
-        self._health = health
-        self._backlogs = backlogs
-        self._seen = seen
-        self._started = time.time()
-        self.empty_members: set[int] = set()
-        """The members whose nodes wait on an empty data directory. The task that invites them keeps this current."""
-        self._ends: dict[int, tuple[float, str]] = {}
-        """For each cluster member that has reported that its process is exiting, by member id: the time of the report
-        and the reason.
-        """
-        self._starved_until: dict[int, float] = {}
+    version: str
+    node: RaftDriver
+    transport: Transport
+    channels: Callable[[], Mapping[str, Channel]]
+    health: NodeHealthCallbacks
+    backlogs: BacklogMeter
+    seen: Callable[[], Sequence[ReplicaPurgeForecast]]
+    added: StatusAdditions
+    empty_members: set[int] = field(default_factory=set, init=False)
+    """The members whose nodes wait on an empty data directory. The task that invites them keeps this current."""
+    _started: float = field(default_factory=time.time, init=False)
+    _ends: dict[int, tuple[float, str]] = field(default_factory=dict, init=False)
+    """For each cluster member that has reported that its process is exiting, by member id: the time of the report and
+    the reason.
+    """
+    _starved_until: dict[int, float] = field(default_factory=dict, init=False)
 
     async def handle_status_request(self, _caller: int, _body: bytes) -> bytes:
         """Answer another member's request for this member's status report."""
@@ -189,29 +179,29 @@ class ClusterStatusCollector:
         restarted since.
         """
         ended_at, reason = self._ends.get(member_id, (0.0, ""))
-        peer = self._node.status().peers.get(member_id)
+        peer = self.node.status().peers.get(member_id)
         heard_at = peer.facts.last_contact if peer is not None and peer.facts is not None else None
         was_back = heard_at is not None and heard_at > ended_at + RESTART_DETECTION_DELAY_SECONDS
         return f"it has ended: {reason}" if reason and not was_back else ""
 
     async def _build_own_report(self) -> MemberAnswer:
-        channels = self._channels()
+        channels = self.channels()
         attached = [(name, each) for name, channel in channels.items() for each in channel.listener.replicas()]
-        raised = [*self._health.problems(), *self._added.member_problems()]
+        raised = [*self.health.problems(), *self.added.member_problems()]
         report = MemberAnswer(
             started=self._started,
-            version=self._version,
-            applied=self._node.status().applied,
-            waiting_seconds=self._node.lag.now().seconds,
+            version=self.version,
+            applied=self.node.status().applied,
+            waiting_seconds=self.node.lag.now().seconds,
             warnings=[each.text for each in raised],
             problems=describe_problems(raised),
             replicas=[],
-            measures=self._health.measures(),
-            copying=self._health.get_data_copy_progress(),
-            attempts=merge_latest_attempts(self._health.get_replica_login_attempts()),
-            proxies=self._added.report_proxies(),
-            peers=note_peers(self._node.status(), trio.current_time()),
-            shared_keys=self._health.get_shared_keys(),
+            measures=self.health.measures(),
+            copying=self.health.get_data_copy_progress(),
+            attempts=merge_latest_attempts(self.health.get_replica_login_attempts()),
+            proxies=self.added.report_proxies(),
+            peers=note_peers(self.node.status(), trio.current_time()),
+            shared_keys=self.health.get_shared_keys(),
         )
         replicas = await trio.to_thread.run_sync(_describe_attached_replicas, attached)
         return report.model_copy(update={"replicas": replicas})
@@ -226,32 +216,32 @@ class ClusterStatusCollector:
     )
     async def ask(self) -> ClusterStatusData:
         """Query all members concurrently, and combine their reports."""
-        own, asked_at = self._node.status().member_id, trio.current_time()
+        own, asked_at = self.node.status().member_id, trio.current_time()
         answers: dict[int, MemberAnswer | str] = {own: await self._build_own_report()}
         answers |= await run_for_each(
-            (each.id for each in self._node.cluster if each.id != own), self._fetch_member_report
+            (each.id for each in self.node.cluster if each.id != own), self._fetch_member_report
         )
-        names = {each.relay.state.channel: name for name, each in self._channels().items()}
+        names = {each.relay.state.channel: name for name, each in self.channels().items()}
         seen = [
-            (each, names[each.retention_need.channel]) for each in self._seen() if each.retention_need.channel in names
+            (each, names[each.retention_need.channel]) for each in self.seen() if each.retention_need.channel in names
         ]
         members = self._build_member_statuses(answers)
         await self._fill_in_member_backlogs(members, answers, asked_at)
         named = {
             member.name: each
-            for member in self._node.cluster
+            for member in self.node.cluster
             for each in (answers.get(member.id),)
             if isinstance(each, MemberAnswer)
         }
         status = await trio.to_thread.run_sync(_combine_member_status_reports, members, named, seen, time.time())
-        status.removed_members = len(self._node.cluster.removed)
+        status.removed_members = len(self.node.cluster.removed)
         status.awaited_by = {
             name: address
-            for name, channel in self._channels().items()
+            for name, channel in self.channels().items()
             if (address := _source_waiting_for_semi_sync_acks(channel.relay.state))
         }
-        if self._added.describe_proxies is not None:
-            status.proxies = await self._added.describe_proxies({name: each.proxies for name, each in named.items()})
+        if self.added.describe_proxies is not None:
+            status.proxies = await self.added.describe_proxies({name: each.proxies for name, each in named.items()})
         return status
 
     async def _fill_in_member_backlogs(
@@ -266,10 +256,10 @@ class ClusterStatusCollector:
             if isinstance(each, MemberAnswer)
         }
         indexes = sorted({applied for applied, _ in reports.values()})
-        found = await self._backlogs.measure_backlogs_after(indexes) if len(indexes) > 1 else {}
+        found = await self.backlogs.measure_backlogs_after(indexes) if len(indexes) > 1 else {}
         if found is None:
             found = {}
-            own = schema.member_id_text(self._node.status().member_id)
+            own = schema.member_id_text(self.node.status().member_id)
             for member in members:
                 if member.id == own:
                     member.warnings.append(_BACKLOG_UNKNOWN_PROBLEM.text)
@@ -292,7 +282,7 @@ class ClusterStatusCollector:
         """Return the host:port addresses that one channel's connected replicas have registered at any node, as possible
         failover candidates. Replicas that receive only some tables are omitted.
         """
-        served = self._channels().get(channel)
+        served = self.channels().get(channel)
         choice = served.relay.state.choice if served is not None else None
         found = set()
         for each in (await self.ask()).replicas:
@@ -308,10 +298,10 @@ class ClusterStatusCollector:
         """Fetch another node's report about itself and its connected replicas. If that fails, return the reason as a
         string.
         """
-        is_silent = self._node.status().is_peer_silent(member_id, trio.current_time())
+        is_silent = self.node.status().is_peer_silent(member_id, trio.current_time())
         seconds = _SILENT_MEMBER_SECONDS_MAX if is_silent else STATUS_RPC_SECONDS_MAX
         try:
-            reply = await self._transport.call(member_id, STATUS_RPC_METHOD, timeout=seconds, repeatable=True)
+            reply = await self.transport.call(member_id, STATUS_RPC_METHOD, timeout=seconds, repeatable=True)
         except KingbusError as error:
             return self._get_member_exit_reason(member_id) or str(error)
         if reply.status != 200:
@@ -322,12 +312,12 @@ class ClusterStatusCollector:
             return "this member's status report is malformed"
 
     def _build_member_statuses(self, answers: Mapping[int, MemberAnswer | str]) -> list[MemberStatusData]:
-        status, steady, now = self._node.status(), trio.current_time(), time.time()
-        state = self._channels()[""].relay.state
+        status, steady, now = self.node.status(), trio.current_time(), time.time()
+        state = self.channels()[""].relay.state
         servers, announced = state.servers, state.members
         notes = {member_id: each.peers for member_id, each in answers.items() if isinstance(each, MemberAnswer)}
         found = []
-        for member in sorted(self._node.cluster, key=lambda each: each.name):
+        for member in sorted(self.node.cluster, key=lambda each: each.name):
             answer = answers.get(member.id, "this member has just joined, and was not asked for its status yet")
             report = answer if isinstance(answer, MemberAnswer) else None
             peer, server = status.peers.get(member.id), servers.get(member.id)
@@ -339,7 +329,7 @@ class ClusterStatusCollector:
             noticed = list(_find_clock_skew_problems(link.clock_difference_seconds, link.rtt_seconds) if link else ())
             noticed += find_clone(member, notes)
             if report is not None and not report.may_stand_still:
-                noticed += find_standstill(member, notes, leader=self._node.cluster.get(status.leader_id))
+                noticed += find_standstill(member, notes, leader=self.node.cluster.get(status.leader_id))
             if report is not None and all(each.code != ProblemCode.MEMBER_STARVED for each in report.problems):
                 self._starved_until.pop(member.id, None)
             if report is None and link and not link.is_down and steady < self._starved_until.get(member.id, steady):

@@ -5,7 +5,7 @@ Other members are queried only on demand, every wait has a timeout, and no leade
 
 import time
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, cast
 
 import trio
@@ -48,6 +48,7 @@ class HealthCheckResult:
     verdict: ClusterHealthVerdict
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class ClusterHealthChecker:
     """Runs the health checks for the whole cluster, and caches the result briefly.
 
@@ -55,29 +56,18 @@ class ClusterHealthChecker:
     API ports of nodes that appear to be down.
     """
 
-    def __init__(
-        self,
-        *,
-        name: str,
-        members: Callable[[], Sequence[members_models.ClusterMemberData]],
-        channels: Callable[[], Iterable[str]],
-        status: ClusterStatusCollector,
-        sources: Sources,
-        added: StatusAdditions,
-        ask_ports: AdminPortProber,
-    ) -> None:
-        self._name = name
-        self._members = members
-        self._channels = channels
-        self._status = status
-        self._sources = sources
-        self._added = added
-        self._ask_ports = ask_ports
-        self._asking = trio.Lock()
-        self._last: HealthCheckResult | None = None
-        self._last_at = float("-inf")
-        self._archive: ArchiveData | None = None
-        self._archive_at = float("-inf")
+    name: str
+    members: Callable[[], Sequence[members_models.ClusterMemberData]]
+    channels: Callable[[], Iterable[str]]
+    status: ClusterStatusCollector
+    sources: Sources
+    added: StatusAdditions
+    ask_ports: AdminPortProber
+    _asking: trio.Lock = field(default_factory=trio.Lock, init=False)
+    _last: HealthCheckResult | None = field(default=None, init=False)
+    _last_at: float = field(default=float("-inf"), init=False)
+    _archive: ArchiveData | None = field(default=None, init=False)
+    _archive_at: float = field(default=float("-inf"), init=False)
 
     async def examine(self) -> HealthCheckResult:
         """Check the cluster's health. Callers that arrive at about the same time share one result."""
@@ -96,14 +86,14 @@ class ClusterHealthChecker:
 
     async def _run_health_checks(self) -> HealthCheckResult:
         sources: dict[str, SourceStatus] = {
-            name: {"status": None, "error": "no leader answers"} for name in self._channels()
+            name: {"status": None, "error": "no leader answers"} for name in self.channels()
         }
         probes = AdminPortProbes({}, {})
 
         async def ask_leader(channel: str) -> None:
             with trio.move_on_after(LEADER_QUERY_SECONDS_MAX):
                 try:
-                    found = await self._sources.receiver(channel, wait=False)
+                    found = await self.sources.receiver(channel, wait=False)
                 except KingbusError as error:
                     sources[channel] = {"status": None, "error": str(error)}
                 else:
@@ -113,7 +103,7 @@ class ClusterHealthChecker:
             nonlocal probes
             if not all(each["isUp"] for each in self._member_list_as_json()):
                 with trio.move_on_after(LEADER_QUERY_SECONDS_MAX):
-                    ask, members = self._ask_ports, self._member_list_as_json()
+                    ask, members = self.ask_ports, self._member_list_as_json()
                     probes = await trio.to_thread.run_sync(ask, members, abandon_on_cancel=True)
 
         async with trio.open_nursery() as nursery:
@@ -121,7 +111,7 @@ class ClusterHealthChecker:
                 nursery.start_soon(ask_leader, name)
             nursery.start_soon(self._refresh_archive_status)
             nursery.start_soon(ask_ports)
-            answers = await self._status.ask()
+            answers = await self.status.ask()
         members = self._member_list_as_json()
 
         def judge() -> HealthCheckResult:
@@ -129,7 +119,7 @@ class ClusterHealthChecker:
             report: ClusterHealthReport = {
                 # The report keys `node`, `server` and `channels` describe a single node. Leave them almost empty,
                 # because the health checks use them only as a fallback for a missing `cluster_status`.
-                "node": cast("NodeStatusData", {"name": self._name}),
+                "node": cast("NodeStatusData", {"name": self.name}),
                 "server": cast("ServerStatusData", {}),
                 "channels": [],
                 "cluster": merge_newer_member_states(status, members),
@@ -154,11 +144,11 @@ class ClusterHealthChecker:
         return await trio.to_thread.run_sync(judge)
 
     def _member_list_as_json(self) -> list[ClusterMemberData]:
-        members = self._members()
+        members = self.members()
         return [cast("ClusterMemberData", each.model_dump(by_alias=True)) for each in members]
 
     async def _refresh_archive_status(self) -> None:
-        if self._added.read_archive and trio.current_time() - self._archive_at >= ARCHIVE_STATUS_CACHE_SECONDS:
-            status = await self._added.read_archive()
+        if self.added.read_archive and trio.current_time() - self._archive_at >= ARCHIVE_STATUS_CACHE_SECONDS:
+            status = await self.added.read_archive()
             self._archive = None if status is None else cast("ArchiveData", status.model_dump())
             self._archive_at = trio.current_time()

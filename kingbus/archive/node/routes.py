@@ -4,7 +4,7 @@
 
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, Final, cast
 
@@ -122,11 +122,50 @@ class VerifiedPartData(Data):
     problem: str | None
 
 
+class ArchivedFileLister:
+    """Lists the archived files as `BinlogFileLister` does the stored ones, and caches their GTID sets as text."""
+
+    def __init__(self) -> None:
+        self._archived: dict[tuple[str, str], bytes] = {}
+        """A cache of the compressed GTID set texts of archived binlog files. The key is (archive object key, "before")
+        for the GTIDs executed before the file, and (archive object key, "in it") for the GTIDs in the file.
+        """
+
+    async def list_archived_files(self, archive: Archiver | None) -> AsyncIterator[Sequence[ArchivedFileData]]:
+        """Yield the archived files in batches, oldest first."""
+        files = archive.files() if archive is not None else ()
+        present = {file.key for file in files}
+        for key in [each for each in list(self._archived) if each[0] not in present]:
+            del self._archived[key]
+        for at in range(0, len(files), ARCHIVED_FILES_PER_CHUNK):
+            some = files[at : at + ARCHIVED_FILES_PER_CHUNK]
+            yield await trio.to_thread.run_sync(self._format_archived_files, some)
+
+    def _format_archived_files(self, files: Sequence[ArchivedFile]) -> Sequence[ArchivedFileData]:
+        return [
+            describe_archived_file(
+                file,
+                previous_gtids=self._cached_gtid_set_text((file.key, "before"), file.gtids_before.copy),
+                gtids=self._cached_gtid_set_text((file.key, "in it"), partial(file.after.subtract, file.gtids_before)),
+            )
+            for file in files
+        ]
+
+    def _cached_gtid_set_text(self, key: tuple[str, str], make: Callable[[], GtidSet]) -> str:
+        known = self._archived.get(key)
+        if known is not None:
+            return decompress_text(known)
+        text = str(make())
+        self._archived[key] = compress_text(text)
+        return text
+
+
 def get_archiver(channel: Channel) -> Archiver | None:
     """Return a channel's archiver, of which the core knows only a part."""
     return cast("Archiver | None", channel.archive)
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class ArchiveOperations:
     """The admin operations that show and verify the archive, the copy of closed binlog files outside the cluster.
 
@@ -136,17 +175,10 @@ class ArchiveOperations:
 
     TAG = "binlog"
 
-    def __init__(
-        self,
-        *,
-        channel: Callable[[str], Channel],
-        checks: ArchiveVerifier | None,
-        attempt: Callable[..., Awaitable[tuple[bool, Any]]],
-    ) -> None:
-        self._channel = channel
-        self._checks = checks
-        self._attempt = attempt
-        self._lists = ArchivedFileLister()
+    channel: Callable[[str], Channel]
+    checks: ArchiveVerifier | None
+    attempt: Callable[..., Awaitable[tuple[bool, Any]]]
+    _lists: ArchivedFileLister = field(default_factory=ArchivedFileLister, init=False)
 
     @Route(
         "GET",
@@ -159,15 +191,15 @@ class ArchiveOperations:
         """Return the status of the binlog archive, or None if none is configured. If this node is not the one that
         uploads, ask the Raft leader for the latest recoverable time and GTID set.
         """
-        archive = get_archiver(self._channel(""))
+        archive = get_archiver(self.channel(""))
         if archive is None:
             return None
         status = describe_archive_status(archive)
-        if status.files_missing and self._checks is not None:
-            status.backup_after_gap = self._checks.find_backup_with_purged_gtids()
+        if status.files_missing and self.checks is not None:
+            status.backup_after_gap = self.checks.find_backup_with_purged_gtids()
         if not status.archiving:
             with contextlib.suppress(KingbusError), trio.move_on_after(ARCHIVE_PROGRESS_CALL_SECONDS_MAX):
-                _, end = await self._attempt("GET", ARCHIVE_PROGRESS_PATH, None, wait=False)
+                _, end = await self.attempt("GET", ARCHIVE_PROGRESS_PATH, None, wait=False)
                 if isinstance(end, dict):
                     status = status.model_copy(update=end)
         return status
@@ -177,12 +209,12 @@ class ArchiveOperations:
         """Return the latest time and GTID set to which a database can be recovered from the binlog archive, or None if
         no archive is configured.
         """
-        archive = get_archiver(self._channel(""))
+        archive = get_archiver(self.channel(""))
         return describe_latest_recoverable_point(archive) if archive is not None else None
 
     @Route("GET", "/archive/files", role=AdminApiRole.READ, summary="The files in the archive", error_statuses=(503,))
     def archived(self) -> AsyncIterator[Sequence[ArchivedFileData]]:
-        if (archive := get_archiver(self._channel(""))) is not None:
+        if (archive := get_archiver(self.channel(""))) is not None:
             archive.require_key()
         return self._lists.list_archived_files(archive)
 
@@ -236,7 +268,7 @@ class ArchiveOperations:
 
     def upload_problems(self) -> Iterator[Problem]:
         """Yield a problem if this node's last attempt to upload binlog files to the archive has failed."""
-        archive = get_archiver(self._channel(""))
+        archive = get_archiver(self.channel(""))
         if archive is None or archive.key_error:
             return  # Yield nothing for a wrong archive key, which is reported as a separate problem.
         status = archive.status()
@@ -249,9 +281,9 @@ class ArchiveOperations:
             yield Problem(code=ProblemCode.ARCHIVE_BEHIND, text=text)
 
     def _require_archive_checks(self) -> ArchiveVerifier:
-        if self._checks is None:
+        if self.checks is None:
             raise ConflictError("no archive is configured")
-        return self._checks
+        return self.checks
 
 
 def describe_archive_status(archive: Archiver) -> ArchiveData:
@@ -284,44 +316,6 @@ def describe_latest_recoverable_point(archive: Archiver) -> dict[str, str | None
     """
     until, gtids = archive.latest_recoverable_point()
     return {"recoverable_until": time_text(until), "recoverable_gtid_set": str(gtids)}
-
-
-class ArchivedFileLister:
-    """Lists the archived files as `BinlogFileLister` does the stored ones, and caches their GTID sets as text."""
-
-    def __init__(self) -> None:
-        self._archived: dict[tuple[str, str], bytes] = {}
-        """A cache of the compressed GTID set texts of archived binlog files. The key is (archive object key, "before")
-        for the GTIDs executed before the file, and (archive object key, "in it") for the GTIDs in the file.
-        """
-
-    async def list_archived_files(self, archive: Archiver | None) -> AsyncIterator[Sequence[ArchivedFileData]]:
-        """Yield the archived files in batches, oldest first."""
-        files = archive.files() if archive is not None else ()
-        present = {file.key for file in files}
-        for key in [each for each in list(self._archived) if each[0] not in present]:
-            del self._archived[key]
-        for at in range(0, len(files), ARCHIVED_FILES_PER_CHUNK):
-            some = files[at : at + ARCHIVED_FILES_PER_CHUNK]
-            yield await trio.to_thread.run_sync(self._format_archived_files, some)
-
-    def _format_archived_files(self, files: Sequence[ArchivedFile]) -> Sequence[ArchivedFileData]:
-        return [
-            describe_archived_file(
-                file,
-                previous_gtids=self._cached_gtid_set_text((file.key, "before"), file.gtids_before.copy),
-                gtids=self._cached_gtid_set_text((file.key, "in it"), partial(file.after.subtract, file.gtids_before)),
-            )
-            for file in files
-        ]
-
-    def _cached_gtid_set_text(self, key: tuple[str, str], make: Callable[[], GtidSet]) -> str:
-        known = self._archived.get(key)
-        if known is not None:
-            return decompress_text(known)
-        text = str(make())
-        self._archived[key] = compress_text(text)
-        return text
 
 
 def describe_archived_file(file: ArchivedFile, *, previous_gtids: str, gtids: str) -> ArchivedFileData:

@@ -8,7 +8,7 @@ not depend on how anything is replicated.
 The administrator that `auth.first-admin` names is created here too, once in the life of a cluster.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
 
@@ -131,7 +131,7 @@ class StoredSourcePassword:
     user: str
     channel: str
     source: SourceOperations
-    operations: Callable[[], AdminOperationRegistry]
+    operations: AdminOperationRegistry
 
     def current_value(self) -> Secret | None:
         """Return the source server's password from the Raft log, or None if the log's source uses another user than the
@@ -148,7 +148,7 @@ class StoredSourcePassword:
         the source refuses the login.
         """
         body = {"channel": self.channel, "mysql_password": password.reveal()}
-        await self.operations().forward("PUT", CHANGE_PASSWORD_PATH, body)
+        await self.operations.forward("PUT", CHANGE_PASSWORD_PATH, body)
 
     async def may_retry(self) -> bool:
         """Return whether a password that the source server refused may be tried again.
@@ -157,14 +157,14 @@ class StoredSourcePassword:
         that replication uses.
         """
         try:
-            reply = await self.operations().sources.receiver(self.channel)
+            reply = await self.operations.sources.receiver(self.channel)
         except KingbusError:
             return False
         return bool(reply["status"] != "running")
 
     async def is_locked_out(self) -> bool:
         try:
-            reply = await self.operations().sources.receiver(self.channel)
+            reply = await self.operations.sources.receiver(self.channel)
         except KingbusError:
             return False
         return bool(reply["status"] != "running" and reply.get("error_code") == ProblemCode.SOURCE_PASSWORD)
@@ -302,7 +302,7 @@ class ConfiguredChannelCreator:
     _: KW_ONLY
     node: RaftDriver
     relays: RelayStateMachine
-    operations: Callable[[], AdminOperationRegistry]
+    operations: AdminOperationRegistry
     passwords: PasswordDigestStore
     runner: ThreadRunner
 
@@ -324,7 +324,7 @@ class ConfiguredChannelCreator:
             return
         for name in self._names:
             if name not in {*self.relays.state.channels, *self._removed_channel_names}:
-                await self.operations().channels.add(AddChannel(name=name))
+                await self.operations.channels.add(AddChannel(name=name))
 
     @property
     def _removed_channel_names(self) -> Iterable[str]:

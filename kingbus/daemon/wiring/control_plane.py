@@ -29,9 +29,10 @@ from kingbus.cluster.node.clocks import read_voters_time
 from kingbus.cluster.node.dial_back import dial_back
 from kingbus.daemon.authentication import AUTH_CALL_METHOD as AUTHENTICATION_METHOD
 from kingbus.daemon.authentication import ClusterAuthRequirementTracker
-from kingbus.daemon.channel_view import AllChannelsView
+from kingbus.daemon.channels import ChannelManager
 from kingbus.daemon.config.credentials import Credentials
 from kingbus.daemon.config.shared_keys import digest_shared_keys
+from kingbus.daemon.configured.given_password import PasswordDigestStore
 from kingbus.daemon.configured.initial import ConfiguredChannelCreator
 from kingbus.daemon.configured.reload import PasswordReloader
 from kingbus.daemon.cpu import CpuReporter
@@ -40,7 +41,6 @@ from kingbus.daemon.features import Node
 from kingbus.daemon.gauges import ScrapeTimeGauges
 from kingbus.daemon.host_names import HostNames
 from kingbus.daemon.identity import ServerIdentityGenerator
-from kingbus.daemon.node_problems import NodeProblemCollector
 from kingbus.daemon.problem_gauge import HealthMetricsExporter
 from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
 from kingbus.daemon.startup.sockets import BoundNodeSockets
@@ -48,6 +48,7 @@ from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.daemon.wiring.consensus import ConsensusComponents
 from kingbus.daemon.wiring.files import FileComponents
+from kingbus.daemon.wiring.problems import NodeProblemCollector
 from kingbus.daemon.wiring.retention import RetentionComponents
 from kingbus.daemon.wiring.security import SecurityComponents
 from kingbus.relay.source.reach.monitor import PROBE_RPC_METHOD as REACH_METHOD
@@ -69,8 +70,8 @@ class ControlPlane:
         retention: RetentionComponents,
         security: SecurityComponents,
         identity: ServerIdentityGenerator,
-        channels: AllChannelsView,
-        configured_channels: ConfiguredChannelCreator,
+        channels: ChannelManager,
+        passwords: PasswordDigestStore,
         added: Additions,
     ) -> None:
         config, relays, node = opened.options.config, opened.relay_state_machine, consensus.node
@@ -80,35 +81,8 @@ class ControlPlane:
         self.reloading = PasswordReloader(
             config, take=partial(_apply_reloaded_credentials, security.cluster_key_distributor, channels), runner=runner
         )
-        self.files = FileComponents(
-            opened,
-            runner,
-            consensus=consensus,
-            security=security,
-            channels=channels,
-            reloading=self.reloading,
-            operations=lambda: self.operations,
-        )
         self.host_names = HostNames(config, consensus.view)
         self.cpu = CpuReporter(consensus.transport, consensus.view.other_members, runner)
-        problems = NodeProblemCollector(
-            opened_node=opened,
-            cluster_view=consensus.view,
-            reopen_controller=consensus.reopening,
-            auth_requirement_tracker=self.authentication,
-            security_problem_sources=(security.certificates, security.rotation),
-            log_comparer=consensus.comparer,
-            host_names=self.host_names,
-            background_tasks=self.side_tasks,
-            cpu=self.cpu,
-            webhook=self.webhook,
-            storage_capacity=retention.capacity,
-            of_features=added.problems,
-            configured_channels=configured_channels,
-            files=self.files.offers,
-            overruled_files=self.files,
-            channels=channels,
-        )
         self.operations: AdminOperationRegistry = AdminOperationRegistry(
             name=opened.bootstrap_result.identity.name,
             version=__version__,
@@ -120,7 +94,7 @@ class ControlPlane:
             rotation=security.rotation,
             election_timeout=config.election_timeout,
             health=NodeHealthCallbacks(
-                problems=lambda: chain(problems.collect_problems(), self.operations.stop_turns.problems()),
+                problems=lambda: chain(self._problems.collect_problems(), self.operations.stop_turns.problems()),
                 get_certificate_states=security.certificates.states,
                 get_data_copy_progress=consensus.recipient.download_progress,
                 measures=retention.measures.latest_measurements,
@@ -146,6 +120,31 @@ class ControlPlane:
                 ),
             ),
             added=added,
+        )
+        self.files = FileComponents(
+            opened,
+            runner,
+            consensus=consensus,
+            security=security,
+            channels=channels,
+            reloading=self.reloading,
+            operations=self.operations,
+        )
+        self.configured_channels = ConfiguredChannelCreator(
+            config, node=node, relays=relays, operations=self.operations, passwords=passwords, runner=runner
+        )
+        webhooks = [self.webhook] if self.webhook is not None else []
+        self._problems: NodeProblemCollector = NodeProblemCollector(
+            opened_node=opened,
+            consensus=consensus,
+            auth_requirement_tracker=self.authentication,
+            of_security=(security.certificates, security.rotation),
+            of_process=(self.host_names, self.side_tasks, self.cpu, *webhooks),
+            of_features=added.problems,
+            storage_capacity=retention.capacity,
+            configured_channels=self.configured_channels,
+            files=self.files,
+            channels=channels,
         )
         joined = Node(
             raft=node,
@@ -239,7 +238,7 @@ def _build_webhook(opened: OpenedNode, consensus: ConsensusComponents) -> Cluste
 
 
 async def _apply_reloaded_credentials(
-    keys: ClusterKeyDistributor, channels: AllChannelsView, credentials: Credentials
+    keys: ClusterKeyDistributor, channels: ChannelManager, credentials: Credentials
 ) -> list[str]:
     """Re-read the cluster key file, and pass the reloaded passwords to all replication channels.
     Return a warning for each password that was not put into use.

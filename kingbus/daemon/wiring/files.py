@@ -1,12 +1,12 @@
 """Constructs what watches a node's files and applies their changes."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 
 from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.base.problems import Problem
 from kingbus.base.threads import BlockingCallRunner
-from kingbus.daemon.channel_view import AllChannelsView
+from kingbus.daemon.channels import ChannelManager
 from kingbus.daemon.configured.file_offers import FileOffers, Topic
 from kingbus.daemon.configured.node_files import FileWatcher, NodeFiles
 from kingbus.daemon.configured.reload import PasswordReloader
@@ -27,9 +27,9 @@ class FileComponents:
         *,
         consensus: ConsensusComponents,
         security: SecurityComponents,
-        channels: AllChannelsView,
+        channels: ChannelManager,
         reloading: PasswordReloader,
-        operations: Callable[[], AdminOperationRegistry],
+        operations: AdminOperationRegistry,
     ) -> None:
         self._options = opened.options
         self._channels = channels
@@ -38,7 +38,7 @@ class FileComponents:
         self._sources = SourceTopic(channels.channels_by_name)
         topics: list[Topic] = [
             self._sources,
-            UserTopic(state=consensus.view.state, users=lambda: operations().users),
+            UserTopic(state=consensus.view.state, users=lambda: operations.users),
             SourcePasswordTopic(channels.channels_by_name),
         ]
         self.offers = FileOffers(

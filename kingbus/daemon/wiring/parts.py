@@ -7,18 +7,15 @@ Some components get a function that returns one which is built later, because th
 * The certificate managers call the admin operations, but those report on the certificates.
 """
 
-from functools import partial
-
 from kingbus import __version__
 from kingbus.admin.service.additions import Additions
 from kingbus.base.pb.command_pb2 import MemberAttributes
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.daemon.attributes import MemberAttributePublisher
 from kingbus.daemon.channel import Channel, SharedChannelDependencies
-from kingbus.daemon.channel_view import AllChannelsView
 from kingbus.daemon.channels import ChannelManager
 from kingbus.daemon.configured.given_password import PasswordDigestStore
-from kingbus.daemon.configured.initial import ConfiguredChannelCreator, FirstAdmin
+from kingbus.daemon.configured.initial import FirstAdmin
 from kingbus.daemon.duties import LeaderFitnessChecker
 from kingbus.daemon.identity import ServerIdentityGenerator
 from kingbus.daemon.reopening import NodeReopenController
@@ -42,20 +39,22 @@ class NodeComponents:
         self, opened: OpenedNode, sockets: BoundNodeSockets, runner: BlockingCallRunner, reopening: NodeReopenController
     ) -> None:
         added = Additions()
-        config, relays = opened.options.config, opened.relay_state_machine
-        channel_view = AllChannelsView(lambda: self.channels)
+        relays = opened.relay_state_machine
 
         self.consensus = ConsensusComponents(
             opened, runner, PeerTlsPolicy(lambda: self.security, opened.startup_cluster_key), reopening
         )
         node, view = self.consensus.node, self.consensus.view
-        self.retention = RetentionComponents(opened, runner, self.consensus, channel_view, added)
+        self.channels = channels = ChannelManager(
+            relays=relays, build=lambda *channel: Channel(self._shared, *channel), changed=view.changed
+        )
+        self.retention = RetentionComponents(opened, runner, self.consensus, channels, added)
         self.security: SecurityComponents = SecurityComponents(
             opened,
             runner,
             sockets=sockets,
             consensus=self.consensus,
-            channels=channel_view,
+            channels=channels,
             operations=lambda: self.control.operations,
             proven_time=self.retention.timekeeper.now,
         )
@@ -65,16 +64,8 @@ class NodeComponents:
         node.handover.duties = LeaderFitnessChecker(
             transport=self.consensus.transport,
             room=self.consensus.room,
-            channels=channel_view,
+            channels=channels,
             damages=opened.store.damages,
-        )
-        self._configured_channels = ConfiguredChannelCreator(
-            config,
-            node=node,
-            relays=relays,
-            operations=lambda: self.control.operations,
-            passwords=passwords,
-            runner=runner,
         )
 
         self.control: ControlPlane = ControlPlane(
@@ -85,11 +76,11 @@ class NodeComponents:
             retention=self.retention,
             security=self.security,
             identity=self._identity,
-            channels=channel_view,
-            configured_channels=self._configured_channels,
+            channels=channels,
+            passwords=passwords,
             added=added,
         )
-        shared = SharedChannelDependencies(
+        self._shared: SharedChannelDependencies = SharedChannelDependencies(
             options=opened.options,
             node=node,
             channel_logs=relays,
@@ -105,23 +96,14 @@ class NodeComponents:
             passwords=passwords,
             source_tls_contexts=self.security.source_tls.contexts,
             runner=runner,
-            on_users_changed=channel_view.apply_user_accounts,
+            on_users_changed=channels.apply_user_accounts,
             wait_for_current_accounts=self.consensus.freshness.wait,
             log_comparer=self.consensus.comparer,
             starts_as_trial_restore=opened.starts_as_trial_restore,
         )
-        self.channels: ChannelManager = ChannelManager(
-            relays=relays, build=partial(Channel, shared), changed=view.changed
-        )
         self.control.operations.collect_operations()
 
-        self._attributes = self._build_attribute_publisher(opened, channel_view)
-        self._first_admin = FirstAdmin(
-            opened.options, relays=relays, forward=self.control.operations.forward, runner=runner
-        )
-
-    def _build_attribute_publisher(self, opened: OpenedNode, channels: AllChannelsView) -> MemberAttributePublisher:
-        return MemberAttributePublisher(
+        self._attributes = MemberAttributePublisher(
             MemberAttributes(
                 member_id=opened.bootstrap_result.identity.member_id,
                 admin_urls=[self.control.endpoints.admin_url],
@@ -129,13 +111,16 @@ class NodeComponents:
                 command_version=COMMAND_FORMAT_VERSION_MAX,
                 reserve_bytes=opened.options.config.reserve_data_size,
             ),
-            node=self.consensus.node,
-            view=self.consensus.view,
+            node=node,
+            view=view,
             keys=self.security.cluster_key_distributor,
             encrypts=self.consensus.encrypts,
             channels=channels,
             authentication=self.control.authentication,
             store=self.control.operations.members.publish_own_attributes,
+        )
+        self._first_admin = FirstAdmin(
+            opened.options, relays=relays, forward=self.control.operations.forward, runner=runner
         )
 
     def reconcile_steps(self) -> dict[str, ReconcileStep]:
@@ -151,7 +136,7 @@ class NodeComponents:
             "certificates of members": self.security.peer_certificate_rule.step,
             "key rotation": self.security.rotation.step,
             "first administrator": self._first_admin.step,
-            "channels": self._configured_channels.add_missing_channels,
+            "channels": self.control.configured_channels.add_missing_channels,
             **self.control.operations.added.steps,
         }
 

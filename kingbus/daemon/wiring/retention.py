@@ -6,7 +6,7 @@ from kingbus.admin.journal.repairs import RepairReporter
 from kingbus.admin.service.additions import Additions
 from kingbus.base.threads import BlockingCallRunner
 from kingbus.daemon.capacity import StorageCapacity
-from kingbus.daemon.channel_view import AllChannelsView
+from kingbus.daemon.channels import ChannelManager
 from kingbus.daemon.disk import NodeDiskUsageTracker
 from kingbus.daemon.log_repairer import LogSegmentRepairer, PeerRaftEntryExchange
 from kingbus.daemon.measures import MachineResourceSampler
@@ -34,7 +34,7 @@ class RetentionComponents:
         opened: OpenedNode,
         runner: BlockingCallRunner,
         consensus: ConsensusComponents,
-        channels: AllChannelsView,
+        channels: ChannelManager,
         added: Additions,
     ) -> None:
         config, identity = opened.options.config, opened.bootstrap_result.identity

@@ -14,7 +14,7 @@ from kingbus.base.threads import BlockingCallRunner
 from kingbus.cluster.node.dial_back import verify_replacement_node_identity
 from kingbus.cluster.storage.directory import DataDirectory
 from kingbus.cluster.storage.layout import CERTIFICATE_AUTHORITY_FILE, CLUSTER_KEY_FILE, PEER_TLS_REQUIRED_MARKER_FILE
-from kingbus.daemon.channel_view import AllChannelsView
+from kingbus.daemon.channels import ChannelManager
 from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.tls.admin_tls import build_admin_tls
@@ -44,7 +44,7 @@ class SecurityComponents:
         *,
         sockets: BoundNodeSockets,
         consensus: ConsensusComponents,
-        channels: AllChannelsView,
+        channels: ChannelManager,
         operations: Callable[[], AdminOperationRegistry],
         proven_time: Callable[[], float],
     ) -> None:

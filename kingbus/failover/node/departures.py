@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from typing import Final
 
 import trio
@@ -23,20 +24,18 @@ MOVE_SECONDS_MAX: Final = 8.0
 _POLL_SECONDS: Final = 0.1
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class ListenerDepartures:
     """The leader's knowledge of one channel's listeners whose members are being removed, or have been."""
 
-    def __init__(
-        self, *, node: RaftDriver, relays: RelayStateMachine, relay: ChannelBinlogReader, watch: DatabaseServerMonitor
-    ) -> None:
-        self._node = node
-        self._relays = relays
-        self._relay = relay
-        self._watch = watch
-        self._leaving: list[int] = []
+    node: RaftDriver
+    relays: RelayStateMachine
+    relay: ChannelBinlogReader
+    watch: DatabaseServerMonitor
+    _leaving: list[int] = field(default_factory=list, init=False)
 
     def _present(self) -> dict[int, str]:
-        found = iter_listener_addresses(self._relay.state, self._node.cluster, self._relays.state.members)
+        found = iter_listener_addresses(self.relay.state, self.node.cluster, self.relays.state.members)
         return {member.id: str(address) for member, address in found}
 
     def list_leaving(self) -> list[str]:
@@ -47,7 +46,7 @@ class ListenerDepartures:
 
     def list_removed(self) -> list[str]:
         """List the addresses that only removed members had."""
-        found = set(map(str, iter_removed_listeners(self._relay.state, self._node.cluster, self._relays.state.members)))
+        found = set(map(str, iter_removed_listeners(self.relay.state, self.node.cluster, self.relays.state.members)))
         return sorted(found - set(self._present().values())) if found else []
 
     @contextmanager
@@ -67,21 +66,21 @@ class ListenerDepartures:
                 await trio.sleep(_POLL_SECONDS)
 
     def _is_any_used(self, listeners: list[str]) -> bool:
-        entries = list_instances(self._relay.state.choice or SourceChoice(), self._relay.state.source_config)
+        entries = list_instances(self.relay.state.choice or SourceChoice(), self.relay.state.source_config)
         return any(
             link.address in listeners and link.receives != "No"
             for entry in entries
-            if (facts := self._watch.recent_guard_observation(entry.address))
+            if (facts := self.watch.recent_guard_observation(entry.address))
             and not facts.dialect.supports_connection_failover
             for link in facts.links
         )
 
     async def keep_address(self, removed: Member) -> None:
         """Store the host that stood for a removed member's wildcard address, since its peer URL is forgotten."""
-        stored = self._relay.state.servers.get(removed.id)
-        if stored is None or not stored.address or removed.id in self._node.cluster:
+        stored = self.relay.state.servers.get(removed.id)
+        if stored is None or not stored.address or removed.id in self.node.cluster:
             return
         if (address := Address.parse(stored.address)).is_wildcard:
             config = copy_protobuf_message(stored)
             config.address = str(Address(host=PeerAddress.parse(removed.peer_urls[0]).host, port=address.port))
-            await propose(self._node, self._relays.state, Command(server_config=config))
+            await propose(self.node, self.relays.state, Command(server_config=config))

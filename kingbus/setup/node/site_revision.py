@@ -1,5 +1,6 @@
 """The routes with which `kingbus setup` tells the current folder of a site from an outdated copy."""
 
+from dataclasses import dataclass
 from typing import Annotated
 
 from pydantic import Field
@@ -30,16 +31,16 @@ class SiteData(Data):
     is_applied: bool
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class SiteRevisionOperations:
     TAG = "members"
 
-    def __init__(self, *, node: RaftDriver, relays: RelayStateMachine) -> None:
-        self._node = node
-        self._relays = relays
+    node: RaftDriver
+    relays: RelayStateMachine
 
     @property
     def _recorded(self) -> SiteRevision:
-        return self._relays.state.site_revision or SiteRevision()
+        return self.relays.state.site_revision or SiteRevision()
 
     @Route(
         "GET",
@@ -49,7 +50,7 @@ class SiteRevisionOperations:
         error_statuses=(503,),
     )
     async def site_revision(self) -> SiteData:
-        await catch_up(self._node)
+        await catch_up(self.node)
         return SiteData(revision=self._recorded.revision, is_applied=self._recorded.is_applied)
 
     @LeaderRoute(
@@ -62,8 +63,8 @@ class SiteRevisionOperations:
     )
     async def record_site_revision(self, request: RecordSite) -> str:
         wanted = SiteRevision(revision=request.revision, based_on=request.based_on, is_applied=request.is_applied)
-        if may_record_site_revision(self._relays.state, wanted):
-            await propose(self._node, self._relays.state, Command(site_revision=wanted))
+        if may_record_site_revision(self.relays.state, wanted):
+            await propose(self.node, self.relays.state, Command(site_revision=wanted))
         # Another request may have come first in the log.
         if self._recorded.revision != wanted.revision:
             raise ConflictError(

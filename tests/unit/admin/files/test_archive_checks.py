@@ -30,7 +30,7 @@ async def test_archive_verify_reports_missing_and_damaged_files(pair: Pair) -> N
     await node.archive_all()
     del node.store.objects["files/binlog.000002"]
     browser = Browser(pair.n2)
-    pair.n2.subject(ArchiveOperations)._checks = ArchiveVerifier(
+    pair.n2.subject(ArchiveOperations).checks = ArchiveVerifier(
         archiver=node.archiver, runner=run_inline, refresh=node.archiver.reload_catalogue
     )
     found = await browser.data("POST", VERIFY)

@@ -204,13 +204,13 @@ async def test_only_operators_and_admins_can_send_the_stored_password_by_sql(sce
 
     member = scene.pair.n2
     administration: Any = AdminSqlStatementExecutor(
-        operations=lambda: member.operations,
+        operations=member.operations,
         state=lambda: scene.state,
-        receiver=member.receiver.status,
+        own_receiver=member.receiver.status,
         own_users=list,
         users_applied=lambda: None,
         runner=run,
-        users=lambda: scene.state.users,
+        cluster_users=lambda: scene.state.users,
     )
     properties = MemorySource(administration=administration)
     session = Session(thread_id=1, user=right, host="h", rights=frozenset({right}), properties=properties)

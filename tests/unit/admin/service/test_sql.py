@@ -43,13 +43,13 @@ class Rig:
     def _on(self, name: str) -> AdminSqlStatementExecutor:
         member = getattr(self.pair, name)
         return AdminSqlStatementExecutor(
-            operations=lambda: member.operations,
+            operations=member.operations,
             state=lambda: member.node.state,
-            receiver=member.receiver.status,
+            own_receiver=member.receiver.status,
             own_users=list,
             users_applied=self._note,
             runner=self._run,
-            users=lambda: member.node.state.users,
+            cluster_users=lambda: member.node.state.users,
         )
 
     def _note(self) -> None:

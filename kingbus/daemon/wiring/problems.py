@@ -9,12 +9,11 @@ from kingbus.base.problems import Problem, ProblemCode
 from kingbus.base.texts import format_and_n_more_suffix
 from kingbus.daemon.authentication import ClusterAuthRequirementTracker
 from kingbus.daemon.capacity import StorageCapacity
-from kingbus.daemon.channel_view import AllChannelsView
-from kingbus.daemon.cluster_view import ClusterView
-from kingbus.daemon.configured.file_offers import FileOffers
+from kingbus.daemon.channels import ChannelManager
 from kingbus.daemon.configured.initial import ConfiguredChannelCreator
-from kingbus.daemon.reopening import NodeReopenController
 from kingbus.daemon.startup.start import OpenedNode
+from kingbus.daemon.wiring.consensus import ConsensusComponents
+from kingbus.daemon.wiring.files import FileComponents
 from kingbus.relay.state.source_variables import SecureTransport, get_secure_transport
 
 _READERS_NAMED_MAX: Final = 5
@@ -29,65 +28,54 @@ class ProblemSource(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeProblemCollector:
-    """Collects the problems that this node's components report, for `kingbus status`. `webhook` is None if it is not
-    configured.
-    """
+    """Collects the problems that this node's components report, for `kingbus status`."""
 
     opened_node: OpenedNode
-    cluster_view: ClusterView
-    reopen_controller: NodeReopenController
+    consensus: ConsensusComponents
     auth_requirement_tracker: ClusterAuthRequirementTracker
-    security_problem_sources: Sequence[ProblemSource]
-    log_comparer: ProblemSource
-    host_names: ProblemSource
-    background_tasks: ProblemSource
-    cpu: ProblemSource
-    webhook: ProblemSource | None
-    storage_capacity: StorageCapacity
+    of_security: Sequence[ProblemSource]
+    of_process: Sequence[ProblemSource]
     of_features: Sequence[Callable[[], Iterable[Problem]]]
+    storage_capacity: StorageCapacity
     configured_channels: ConfiguredChannelCreator
-    files: FileOffers
-    overruled_files: ProblemSource
-    channels: AllChannelsView
+    files: FileComponents
+    channels: ChannelManager
 
     def collect_problems(self) -> Iterator[Problem]:
         """Yield this node's problems, in the order in which the status shows them."""
         is_protected = self.auth_requirement_tracker.latest_required_credentials()[1].required
         yield from self.opened_node.options.config.problems(is_protected=is_protected)
         yield from self._find_lone_founder()
-        yield from self.log_comparer.problems()
+        yield from self.consensus.comparer.problems()
         yield from self.opened_node.store.problems
         if damage := self.opened_node.store.corruption_message:
             yield Problem(code=ProblemCode.LOG_DAMAGED, text=damage)
-        if damage := self.opened_node.database.corruption_message or self.reopen_controller.damage:
+        if damage := self.opened_node.database.corruption_message or self.consensus.reopening.damage:
             yield Problem(
                 code=ProblemCode.LOG_DAMAGED,
                 text=f"the member's index database is damaged and its index is being replaced: {damage}",
             )
-        for source in self.security_problem_sources:
+        for source in self.of_security:
             yield from source.problems()
         yield from self._clear_text_reader_problems()
-        yield from self.host_names.problems()
-        yield from self.background_tasks.problems()
-        yield from self.cpu.problems()
-        if self.webhook is not None:
-            yield from self.webhook.problems()
+        for source in self.of_process:
+            yield from source.problems()
         yield from self._find_disk_space_problems()
         is_forced = bool(self.opened_node.bootstrap_result.identity.former_ids)
-        if is_forced and (too_few := warn_if_redundancy_lost(self.cluster_view.cluster())):
+        if is_forced and (too_few := warn_if_redundancy_lost(self.consensus.view.cluster())):
             yield Problem(code=ProblemCode.NO_REDUNDANCY, text=too_few)
         for problems in self.of_features:
             yield from problems()
+        yield from self.files.offers.problems()
         yield from self.files.problems()
-        yield from self.overruled_files.problems()
         yield from self._channel_problems()
 
     def _find_lone_founder(self) -> Iterator[Problem]:
         """Warn of a file that would found a second cluster. Without a source there, that cluster would pull nothing."""
-        options, watched = self.opened_node.options, self.files.watcher.files
+        options, watched = self.opened_node.options, self.files.offers.watcher.files
         config = watched.config if watched is not None else options.config
         has_source = any(each and each.addresses for each in (config.source, *(e.source for e in config.channels)))
-        if config.founds_alone and has_source and not options.is_standalone and len(self.cluster_view.cluster()) > 1:
+        if config.founds_alone and has_source and not options.is_standalone and len(self.consensus.view.cluster()) > 1:
             text = (
                 "its initial-cluster names no other member, so without its data volume it would found a second "
                 "cluster, and pull from the source"
@@ -120,7 +108,7 @@ class NodeProblemCollector:
             yield Problem(code=ProblemCode.RESERVE_FULL, text=text)
         largest = max(each.source_max_binlog_size for each in receivers)
         if too_small := warn_if_reserve_size_too_small(
-            self.cluster_view.cluster(), self.cluster_view.state().members, largest
+            self.consensus.view.cluster(), self.consensus.view.state().members, largest
         ):
             yield Problem(code=ProblemCode.RESERVE_SMALL, text=too_small)
 
