@@ -29,6 +29,6 @@
 | `packer` | when closed segments are packed |
 | `log_repairer` | repairing a damaged log, with entries from peers |
 | `replay`, `freshness` | the reserve and the logins of a member that catches up |
-| `measures`, `gauges`, `problem_gauge` | what the node reports about itself |
+| `measures`, `gauges` | what the node reports about itself |
 | `supervisor` | the `ready` line, and systemd |
 """

@@ -16,8 +16,7 @@ from kingbus.admin.health.checks.finding import build_finding, sort_by_severity
 from kingbus.admin.health.next_step import Plan
 from kingbus.admin.health.subjects import CLUSTER_SUBJECT
 from kingbus.base.problems import Problem
-from kingbus.failover.node.obstacle_advice import list_obstacle_problems
-from kingbus.failover.node.readiness import describe_readiness
+from kingbus.failover.node.readiness import describe_readiness, list_obstacle_problems
 from kingbus.failover.node.suspect_advice import Completeness, possible_row_loss_problem
 from kingbus.relay.source.monitor.monitor import build_demotion_problem, name_reopening_obstacle
 from kingbus.relay.source.monitor.safety import known_loss

@@ -24,8 +24,8 @@ from kingbus.admin.http.answers import (
     build_batched_list_response,
     build_success_response,
     build_success_response_in_thread,
+    run_until_client_disconnects,
 )
-from kingbus.admin.http.long_reply import run_until_client_disconnects
 from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.relay.accounts.roles import AdminApiRole
 

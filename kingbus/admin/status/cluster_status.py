@@ -20,19 +20,24 @@ from kingbus.admin.common.operation import Route
 from kingbus.admin.common.views import ProblemData, describe_problems
 from kingbus.admin.health.source_effects import BLOCKING_SEMI_SYNC_TIMEOUT_SECONDS
 from kingbus.admin.status.backlogs import BacklogMeter
-from kingbus.admin.status.differing_keys import find_differing_keys
 from kingbus.admin.status.models import (
     ClusterReplicaData,
     ClusterStatusData,
     CopyData,
     MeasuresData,
     MemberStatusData,
+    ProxyReport,
     describe_known_replica,
 )
 from kingbus.admin.status.node_health import NodeHealthCallbacks, StatusAdditions
-from kingbus.admin.status.peer_notes import PeerNote, find_clone, find_standstill, note_peers
-from kingbus.admin.status.proxy_report import ProxyReport
-from kingbus.admin.status.refused_replicas import refused_login_problems
+from kingbus.admin.status.peer_notes import (
+    PeerNote,
+    find_clone,
+    find_differing_keys,
+    find_standstill,
+    note_peers,
+    refused_login_problems,
+)
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.problems import Problem, ProblemCode, get_problem_kind

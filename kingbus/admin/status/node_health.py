@@ -6,8 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from kingbus.admin.api.schema import Data
-from kingbus.admin.status.models import CopyData, MeasuresData, ProxyData, RecoveryData
-from kingbus.admin.status.proxy_report import ProxyReport
+from kingbus.admin.status.models import CopyData, MeasuresData, ProxyData, ProxyReport, RecoveryData
 from kingbus.base.problems import Problem
 from kingbus.base.security.reloaded_files import CertificateState
 from kingbus.cluster.storage.at_rest import LogEncodingStatus

@@ -38,10 +38,9 @@ from kingbus.daemon.configured.reload import PasswordReloader
 from kingbus.daemon.cpu import CpuReporter
 from kingbus.daemon.endpoints import HttpEndpoints
 from kingbus.daemon.features import Node
-from kingbus.daemon.gauges import ScrapeTimeGauges
+from kingbus.daemon.gauges import HealthMetricsExporter, ScrapeTimeGauges
 from kingbus.daemon.host_names import HostNames
 from kingbus.daemon.identity import ServerIdentityGenerator
-from kingbus.daemon.problem_gauge import HealthMetricsExporter
 from kingbus.daemon.side_tasks import BackgroundTaskSupervisor
 from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.start import OpenedNode

@@ -13,8 +13,8 @@
 | `events` | a promotion's steps in the journal |
 | `reviews` | what promotions have left undone |
 | `guards`, `approvals` | the guards' reports, and the addresses at which they may log in |
-| `readiness`, `obstacle_advice` | whether the status says that a failover is ready, and what to do if it is not |
-| `guard_failures`, `failure_advice` | what the guards have left undone, and the problems made of it |
+| `readiness` | whether the status says that a failover is ready, and what to do if it is not |
+| `guard_failures` | what the guards have left undone, and the problems made of it |
 | `departures` | having the guards move a leaving node's replicas |
 | `proxies` | the applications' proxies, and which server is their primary |
 """

@@ -30,12 +30,11 @@ from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.base.problems import Effect, Problem, ProblemCode
 from kingbus.failover.node import models
 from kingbus.failover.node.departures import ListenerDepartures
-from kingbus.failover.node.failure_advice import list_failure_problems
+from kingbus.failover.node.guard_failures import list_failure_problems
 from kingbus.failover.node.instances import DatabaseServerOperations
 from kingbus.failover.node.models import Schedule
-from kingbus.failover.node.obstacle_advice import list_obstacle_problems
 from kingbus.failover.node.promotion_record import event_schedule_to_record
-from kingbus.failover.node.readiness import combine_reports, describe_readiness, explain_silence
+from kingbus.failover.node.readiness import combine_reports, describe_readiness, explain_silence, list_obstacle_problems
 from kingbus.mysql.servers.group import list_stored_group_members
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE
 from kingbus.mysql.servers.start_faults import StartFaults

@@ -16,8 +16,7 @@ from kingbus.admin.common.views import describe_problems
 from kingbus.admin.journal.change_detector import JournalObservation
 from kingbus.admin.journal.writer import Observations
 from kingbus.admin.service.additions import Additions
-from kingbus.admin.status.models import ProxyData
-from kingbus.admin.status.proxy_report import ProxyReport
+from kingbus.admin.status.models import ProxyData, ProxyReport
 from kingbus.base.membership.member import Member
 from kingbus.base.net.open_files import PortConnectionLimits
 from kingbus.cluster.node.clocks import read_voters_time

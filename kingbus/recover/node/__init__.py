@@ -6,6 +6,5 @@
 | `find_routes`, `range_routes` | searching the log, and reading parts of it |
 | `table_names` | the tables in the log, for the check of a user's `--tables` |
 | `recoveries`, `expiry` | the temporary users for whom the binary log stops at a recovery's target; when they end |
-| `plan` | how to roll a backup forward to that target |
-| `filter_plan` | the effects of recovering only some tables |
+| `plan` | how to roll a backup forward to that target, and the effects of recovering only some tables |
 """

@@ -17,7 +17,7 @@ from kingbus.admin.api.errors import UnavailableError, body_of
 from kingbus.admin.api.schema import Failure
 from kingbus.admin.common.operation import ChannelName, QueryParameter, Route
 from kingbus.admin.http.access import AsgiSend
-from kingbus.admin.http.long_reply import StreamedReply
+from kingbus.admin.http.answers import StreamedReply
 from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.archive.errors import ArchiveEncryptionKeyError, ArchiveStorageError
 from kingbus.archive.node.routes import get_archiver

@@ -1,5 +1,5 @@
-"""Answers `POST /recovery/plan`: how to roll a backup forward to a chosen transaction or time.
-Nothing is changed.
+"""Answers `POST /recovery/plan`: how to roll a backup forward to a chosen transaction or time, and what happens if the
+recovery applies the changes of only some tables. Nothing is changed.
 
 The node that receives the request reads its own log and the archive.
 """
@@ -19,12 +19,12 @@ from kingbus.archive.node.routes import get_archiver
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.inputs.table_patterns import TablePatterns
 from kingbus.base.inputs.units import parse_time
+from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.base.security.reloaded_files import CertificateState
 from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError, format_gtid_set
 from kingbus.mysql.servers.copies import select_needless_gtids
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 from kingbus.mysql.statements.statement import CHANGE_KIND_DDL
-from kingbus.recover.node.filter_plan import FilteredServerData, OnlyData, list_filtered_servers, preview_table_filter
 from kingbus.recover.plan.dependence import DependencyCertainty
 from kingbus.recover.plan.dependents import (
     DependentTransaction,
@@ -32,6 +32,7 @@ from kingbus.recover.plan.dependents import (
     find_dependent_transactions,
     find_transitive_dependents,
 )
+from kingbus.recover.plan.filter_survey import predict_filter_effects
 from kingbus.recover.plan.left_out import (
     decode_gtids_from_request,
     has_too_many_gtids_to_list,
@@ -56,6 +57,7 @@ from kingbus.recover.search.stop_position import (
 )
 from kingbus.recover.search.whole_log import open_log_with_archive
 from kingbus.relay.log.ended_log import PointInTimeState
+from kingbus.relay.log.log_end import BinlogStopPosition
 from kingbus.relay.log.served_rows import ReadableBinlog, ReadOnlyChannelState
 from kingbus.relay.state.choice import decode_optional_gtid_set, select_gtids_written_by
 from kingbus.relay.state.gaps import gtids_purged_before_first_file
@@ -66,6 +68,66 @@ DEPENDENT_TRANSACTIONS_LISTED_MAX: Final = 100_000
 _GTID_CHARACTERS_MAX: Final = 100
 Gtid = Annotated[str, Field(min_length=1, max_length=_GTID_CHARACTERS_MAX)]
 GtidSetField = Annotated[str, Field(min_length=1, max_length=GTID_SET_CHARACTERS_MAX)]
+
+
+class UnfilterableData(Data):
+    """A transaction that a point-in-time recovery of only some tables cannot split by table, with the `reason`. If
+    `is_lasting` is true, skipping this transaction does not solve the problem.
+    """
+
+    gtid: str
+    reason: str
+    is_lasting: bool
+
+
+class OtherNameData(Data):
+    """In a point-in-time recovery of only some tables: an unselected table that the transaction `gtid` renames to or
+    from a selected table.
+
+    Unless the recovered transactions create this table (`is_created`), the restored server must already have it.
+    """
+
+    table: str
+    gtid: str
+    is_created: bool
+
+
+class OnlyData(Data):
+    """The predicted effects of limiting a point-in-time recovery to some tables.
+
+    `unseen` lists the table patterns for which no CREATE statement was found. `definitions` lists the views, stored
+    programs and foreign keys whose changes are not applied, each with the GTID of its last change. `parents` lists
+    unselected tables whose foreign keys prevent filtering, each with whether the recovery creates the table.
+
+    `names_at_end` maps former table names to the names at the recovery's target, and `later_names` maps those to
+    today's names. `names_doubt` says why these maps may be incomplete. `new_schemas` lists the schemas that the
+    recovery creates. `table_definitions` lists the triggers and foreign keys among `definitions`.
+
+    `checksum_tables` lists the result tables of pt-table-checksum, each with the GTID of the first transaction on it.
+    These transactions are skipped, although the binary log cannot show whether the tables have triggers.
+    """
+
+    ignores_case: bool
+    unseen: list[str]
+    unfilterable: list[UnfilterableData]
+    definitions: dict[str, str]
+    table_definitions: list[str] | None = None
+    parents: dict[str, bool]
+    other_names: list[OtherNameData]
+    names_at_end: dict[str, str]
+    later_names: dict[str, str]
+    names_doubt: str
+    new_schemas: list[str]
+    checksum_tables: dict[str, str]
+
+
+class FilteredServerData(Data):
+    """A database server that has received the changes of only some tables. `only` lists the tables, and is empty if
+    they are unknown. `since` is the server's GTID set when the filtering began.
+    """
+
+    only: list[str]
+    since: str
 
 
 class PlanRecovery(OfChannel):
@@ -445,3 +507,44 @@ def _parse_field[T](field: str, parse: Callable[[T], GtidSet], value: T) -> Gtid
         return parse(value)
     except MalformedGtidSetError as error:
         raise BadRequestError(f"{field}: {error}") from error
+
+
+async def preview_table_filter(
+    log: ReadableBinlog, patterns: TablePatterns, gtids: GtidSet, end: BinlogStopPosition
+) -> OnlyData:
+    """Predict the effects of applying the transactions `gtids` only to the tables that match `patterns` in a
+    point-in-time recovery. Errors of `predict_filter_effects` are passed on.
+    """
+    found = await predict_filter_effects(log, patterns, gtids, end)
+    return OnlyData(
+        ignores_case=patterns.ignore_case,
+        unseen=sorted(found.unmatched_patterns),
+        unfilterable=[
+            UnfilterableData(gtid=gtid, reason=verdict.reason, is_lasting=verdict.is_unsafe_to_skip)
+            for gtid, verdict in found.unfilterable_transactions.items()
+        ],
+        definitions=found.skipped_definition_changes,
+        table_definitions=[each for each in found.skipped_definition_changes if each in found.table_definitions],
+        checksum_tables=found.pt_checksum_gtids_by_table,
+        parents=found.unlisted_parent_tables,
+        other_names=[
+            OtherNameData(table=table, gtid=gtid, is_created=is_created)
+            for table, (gtid, is_created) in found.unlisted_rename_partners.items()
+        ],
+        names_at_end=found.final_names_by_old_name,
+        later_names=found.names_after_recovery_end,
+        names_doubt=found.why_renames_are_incomplete,
+        new_schemas=sorted(found.created_schemas),
+    )
+
+
+def list_filtered_servers(choice: SourceChoice | None) -> dict[str, FilteredServerData]:
+    """Return the database servers that have received the changes of only some tables, with their table lists, keyed by
+    server UUID.
+    """
+    return {
+        each.server_uuid: FilteredServerData(
+            only=list(each.tables), since=format_gtid_set(decode_optional_gtid_set(each.since))
+        )
+        for each in (choice.filtered if choice is not None else ())
+    }

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from kingbus.base import metrics
-from kingbus.daemon.problem_gauge import STATUS_SUMMARY_TOPICS
+from kingbus.daemon.gauges import STATUS_SUMMARY_TOPICS
 from tests.support import installations
 
 CONF = Path(__file__).resolve().parents[3] / "conf"

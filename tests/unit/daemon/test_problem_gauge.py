@@ -6,7 +6,7 @@ import trio
 
 from kingbus.admin.status.backlogs import BacklogMeter
 from kingbus.base import metrics
-from kingbus.daemon.problem_gauge import HEALTH_RESULT_STALE_SECONDS, HealthMetricsExporter
+from kingbus.daemon.gauges import HEALTH_RESULT_STALE_SECONDS, HealthMetricsExporter
 
 
 class StalledDisk:

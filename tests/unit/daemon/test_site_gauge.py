@@ -7,7 +7,7 @@ import pytest
 
 from kingbus.admin.channels.models import InstanceData
 from kingbus.base import metrics
-from kingbus.daemon.problem_gauge import STATUS_SUMMARY_TOPICS, export_status_summary_metrics
+from kingbus.daemon.gauges import STATUS_SUMMARY_TOPICS, export_status_summary_metrics
 from tests.support.health.reports import NOW, Facts, healthy_report, put
 
 OLD, NEW = "10.0.0.9:3306", "10.0.0.8:3306"

@@ -17,7 +17,7 @@ from fastapi.responses import HTMLResponse, Response
 from kingbus.admin.api.errors import ForbiddenError, UnauthorizedError, UnavailableError
 from kingbus.admin.common.operation import HttpRequestContext, NonJsonReply, Route
 from kingbus.admin.http.access import AsgiSend
-from kingbus.admin.http.long_reply import StreamedReply
+from kingbus.admin.http.answers import StreamedReply
 from kingbus.admin.http.page.live import PAGE_REFRESH_SECONDS, StatusPageDataCache
 from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.relay.accounts.roles import AdminApiRole

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus.admin.status.proxy_report import Proxy, ProxyReport, Sighting
+from kingbus.admin.status.models import Proxy, ProxyReport, Sighting
 from kingbus.base.inputs.addresses import SOURCE_PORT
 
 PROXIES_MAX: Final = 2000

@@ -18,8 +18,7 @@ from kingbus.base.pb.command_pb2 import SourceChoice, SourceConfig
 from kingbus.base.problems import Effect, Problem, problem_kinds
 from kingbus.failover.guard import rule
 from kingbus.failover.node.models import GuardReport
-from kingbus.failover.node.obstacle_advice import list_obstacle_problems
-from kingbus.failover.node.readiness import combine_reports, describe_readiness
+from kingbus.failover.node.readiness import combine_reports, describe_readiness, list_obstacle_problems
 from kingbus.failover.node.suspect_advice import Completeness, possible_row_loss_problem
 from kingbus.relay.source.choice.ranking import PromotionAssessment
 from kingbus.relay.source.monitor.monitor import build_demotion_problem, name_reopening_obstacle

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.admin.status.refused_replicas import refused_login_problems
+from kingbus.admin.status.peer_notes import refused_login_problems
 from kingbus.base.problems import Problem
 from kingbus.relay.replicas.attempts import REMEMBERED_ADDRESSES_MAX, ReplicaAttachAttempt, ReplicaConnectionAttempts
 from kingbus.relay.state.retention import OldestBinlogNeededByReplica

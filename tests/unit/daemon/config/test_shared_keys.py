@@ -2,7 +2,7 @@
 
 import pytest
 
-from kingbus.admin.status.differing_keys import find_differing_keys
+from kingbus.admin.status.peer_notes import find_differing_keys
 from kingbus.daemon.config import keys, parse_text
 from kingbus.daemon.config.shared_keys import digest_shared_keys
 

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from kingbus.base.pb.command_pb2 import GuardFailure, SourceChoice
-from kingbus.failover.node.failure_advice import HOOK_SECONDS_MAX, list_failure_problems
+from kingbus.failover.node.guard_failures import HOOK_SECONDS_MAX, list_failure_problems
 from kingbus.relay.state.guard_failures import Task, end_failure, expect_hook, note_guard_hook, record_failure
 from kingbus.relay.state.instances import ROLE_FORMER_SOURCE, ROLE_SEEDING, DatabaseInstance, remove_database_instance
 
