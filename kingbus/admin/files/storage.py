@@ -248,7 +248,7 @@ class MemberStorageOperations:
     node: RaftDriver
     transport: Transport
     status: Callable[[], Awaitable[NodeStatusData]]
-    storage: Callable[[], RaftLogInspectionOperations]
+    storage: RaftLogInspectionOperations
 
     @Route(
         "GET",
@@ -313,9 +313,9 @@ class MemberStorageOperations:
 
     async def _answer(self, question: _Question) -> BaseModel:
         if question.kind == "hash":
-            return await self.storage().hash(question.first, question.last)
+            return await self.storage.hash(question.first, question.last)
         if question.kind == "state":
-            return await self.storage().state(question.last)
+            return await self.storage.state(question.last)
         status = await self.status()
         return LogExtentData(
             first_index=status.first_index,

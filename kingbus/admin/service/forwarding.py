@@ -86,7 +86,7 @@ class LeaderRequestForwarder:
     transport: Transport
     election_timeout: float
     channel: Callable[[str], Channel]
-    has_identity: Callable[[], Awaitable[bool]] | None
+    has_identity: Callable[[], Awaitable[bool]]
     node_ended: trio.Event = field(default_factory=trio.Event, init=False)
     """Set when this node shuts down and stops applying Raft log entries. A forwarded request then stops waiting for
     its change to be applied here.
@@ -332,7 +332,7 @@ class LeaderRequestForwarder:
         name, body = _split_channel_from_body(body)
         if name and not operation.accepts_channel_name:
             raise BadRequestError(f"{method} {path} takes no channel")
-        if operation.accepts_channel_name and self.has_identity and not await self.has_identity():
+        if operation.accepts_channel_name and not await self.has_identity():
             raise UnavailableError(
                 "the cluster is still starting, and has not generated its server id and UUID yet",
                 hint="repeating is safe",

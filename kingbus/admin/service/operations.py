@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from kingbus.admin.api.errors import ConflictError, NotFoundError
+from kingbus.admin.api.errors import NotFoundError
 from kingbus.admin.channels.changes import ChannelOperations
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.servers import ListenerConfigStore, ReplicaPortOperations
@@ -17,7 +17,6 @@ from kingbus.admin.common.proposals import catch_up
 from kingbus.admin.files.binlog_files import BinlogFileRoutes
 from kingbus.admin.files.purges import PurgeOperations
 from kingbus.admin.files.storage import MemberStorageOperations, RaftLogInspectionOperations
-from kingbus.admin.health.report import AdminPortProbes
 from kingbus.admin.journal.reader import JournalReader
 from kingbus.admin.keys.rotation import KeyRotationOperations
 from kingbus.admin.members.changes import MemberOperations
@@ -55,25 +54,25 @@ class NodeServices:
     """
     move_replicas_off_member: Callable[[int], Awaitable[None]]
     """A function that makes a cluster member send its connected replicas to the other members."""
-    uses_peer_tls: bool = True
+    uses_peer_tls: bool
     """Whether this node uses TLS for its connections to the other cluster nodes."""
-    wait_for_cluster_identity: Callable[[], Awaitable[bool]] | None = None
+    wait_for_cluster_identity: Callable[[], Awaitable[bool]]
     """A function that waits briefly until a new cluster has generated its server id and UUID, and returns whether it
     has.
     """
-    wait_for_current_accounts: Callable[[], Awaitable[bool]] | None = None
+    wait_for_current_accounts: Callable[[], Awaitable[bool]]
     """A function that waits briefly until this node has applied enough of the Raft log to know the current user
     accounts, and returns whether it has.
     """
-    reload_password_files: Callable[[], Awaitable[Sequence[str]]] | None = None
+    reload_password_files: Callable[[], Awaitable[Sequence[str]]]
     """A function that rereads this node's password files, and returns a warning for each password in them that does not
     take effect.
     """
-    probe_admin_ports: AdminPortProber = lambda _members: AdminPortProbes({}, {})
+    probe_admin_ports: AdminPortProber
     """A function that connects to the admin API ports of the members that Raft cannot reach, to find out whether their
     processes are still running.
     """
-    storage: RaftLogInspectionOperations | None = None
+    storage: RaftLogInspectionOperations
 
 
 class AdminOperationRegistry:
@@ -101,7 +100,6 @@ class AdminOperationRegistry:
         self.name = name
         self.added = added
         self.channels_by_name = channels
-        self._services = services
         channel, keys = self.channel, rotation.keys
         files = BinlogFileRoutes(channel)
         self.forwarding = LeaderRequestForwarder(
@@ -214,7 +212,7 @@ class AdminOperationRegistry:
             node=node,
             transport=transport,
             status=self.node.status,
-            storage=partial(self._require_storage_operations, ""),
+            storage=services.storage,
         )
 
         self._subjects = [
@@ -238,6 +236,7 @@ class AdminOperationRegistry:
             files,
             PurgeOperations(channel=channel, purger=purger, files=files, forward=forward),
             self.member_storage,
+            services.storage,
         ]
         self._all: list[AdminOperation] = []
 
@@ -246,7 +245,6 @@ class AdminOperationRegistry:
         self._all += operations_of_objects(*self._subjects)
         for kind in self.channel("").source.subjects:
             self._all += operations_of_class(kind, partial(self._get_channel_subject, kind), is_per_channel=True)
-        self._all += operations_of_class(RaftLogInspectionOperations, self._require_storage_operations)
         self._all += operations_of_objects(*self.added.subjects)
         self.forwarding.register(self._all)
 
@@ -276,11 +274,6 @@ class AdminOperationRegistry:
             ignore_case=folds,
             find_tables=self.added.find_tables,
         )
-
-    def _require_storage_operations(self, _channel: str) -> RaftLogInspectionOperations:
-        if self._services.storage is None:
-            raise ConflictError("cannot inspect Raft entries, because the log of this node is not open")
-        return self._services.storage
 
 
 def _channel_state_by_name(relays: RelayStateMachine, channel: str) -> RelayState | None:

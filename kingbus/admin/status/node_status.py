@@ -62,7 +62,7 @@ class NodeOperations:
     sources: SourceStatus
     backlogs: BacklogMeter
     added: StatusAdditions
-    reload_passwords: Callable[[], Awaitable[Sequence[str]]] | None
+    reload_passwords: Callable[[], Awaitable[Sequence[str]]]
 
     @Route("GET", "/status", role=AdminApiRole.READ, summary="This node's own view", has_large_reply=True)
     async def status(self) -> models.NodeStatusData:
@@ -97,7 +97,7 @@ class NodeOperations:
     )
     async def reload(self) -> list[str]:
         """Reread the password files. Raises ConfigError if a file cannot be used."""
-        return list(await self.reload_passwords()) if self.reload_passwords is not None else []
+        return list(await self.reload_passwords())
 
     @Route(
         "GET",

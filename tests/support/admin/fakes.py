@@ -15,6 +15,8 @@ import trio
 
 from kingbus.admin.api.errors import ConflictError, UnavailableError
 from kingbus.admin.channels.source import SourceOperations
+from kingbus.admin.files.storage import RaftLogInspectionOperations
+from kingbus.admin.health.report import AdminPortProbes
 from kingbus.admin.http.page.events import collect_audit_words
 from kingbus.admin.keys.cluster_key import KeyAndCertificateAnnouncer
 from kingbus.admin.keys.rotation import KeyRotationOperations
@@ -738,6 +740,14 @@ class FakeKeys:
         return (await self.wait_for_cluster_key()).key
 
 
+async def _is_known() -> bool:
+    return True
+
+
+async def _reload_nothing() -> list[str]:
+    return []
+
+
 @dataclass
 class Member1:
     """One node of the pair with everything that a test looks at."""
@@ -809,7 +819,16 @@ class Pair:
                 measures=lambda: self.measures.get(name),
                 get_storage_encoding=lambda: self.at_rest,
             ),
-            services=NodeServices(check_joiner_reachable=self._dial_back, move_replicas_off_member=self._drain),
+            services=NodeServices(
+                check_joiner_reachable=self._dial_back,
+                move_replicas_off_member=self._drain,
+                uses_peer_tls=True,
+                wait_for_cluster_identity=_is_known,
+                wait_for_current_accounts=_is_known,
+                reload_password_files=_reload_nothing,
+                probe_admin_ports=lambda _members: AdminPortProbes({}, {}),
+                storage=RaftLogInspectionOperations(log=None, applied=None, digest_at=None, runner=None),
+            ),
             added=Additions(),
         )
         joined = Node(
