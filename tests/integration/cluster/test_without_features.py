@@ -40,6 +40,7 @@ def test_nodes_start_join_restart_and_feed_a_replica_without_the_features(world:
     fourth = cluster.newcomer("n4")
     fourth.start(via=cluster.leader().admin_url)
     cluster.wait_voter("n4")
+    cluster.expect(fourth, fourth.get("/members"))
     cluster.start_listeners()
     replica = attach(world, modern, fourth, server_id=2)
     assert_equal(replica, source)
@@ -57,7 +58,12 @@ def test_nodes_start_join_restart_and_feed_a_replica_without_the_features(world:
         environment = {**program.environment(), "KINGBUS_ADMIN": fourth.admin_url}
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
 
-    wait_for(lambda: run_status().stdout.startswith("OK"), what="a sound status", explain=run_status)
+    wait_for(
+        lambda: "4 of 4 members up" in run_status().stdout,
+        what="all nodes in the status",
+        seconds=20,
+        explain=run_status,
+    )
     for node in cluster:
         for path in ("/archive", "/backups", "/recoveries", "/instances", "/site"):
             assert node.request("GET", path).status == 404

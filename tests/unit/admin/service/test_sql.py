@@ -440,7 +440,7 @@ async def test_passwords_are_hashed_one_at_a_time(rig: Rig) -> None:
         running -= 1
         return function(*arguments)
 
-    rig.follower._runner = slowly
+    rig.follower.runner = slowly
     async with trio.open_nursery() as nursery:
         for name in ("a", "b", "c"):
             order = UserStatement(action="create", users=(AccountSpecification(user=name, password="x"),))
