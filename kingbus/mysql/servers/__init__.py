@@ -15,6 +15,7 @@
 | `start_faults` | what its machine's files show to be wrong with its start and stop |
 | `sighting` | the signs that a server's rows may not match its GTIDs |
 | `replica_status` | a row of a server's replica status |
+| `attachment` | the statements that attach a replica |
 | `dialect` | the replication statements of each flavor and version |
 | `foreign_keys` | the foreign keys between a server's tables |
 | `connection` | the receiver's connection to a source |

@@ -8,6 +8,7 @@
 | `status` | the receiver's status, as shown to operators, and whether it may pause for a reader of the log |
 | `start_check` | whether a stopped receiver could be started |
 | `sessions` | the steps of one replication session, from the login to the binlog dump |
+| `session_plan` | checks of a source's configuration; where a session starts |
 | `session_state` | what is known of the current session |
 | `advice` | advice on a server's settings before it is stored |
 | `modes` | the mode and the start that `auto` stands for; the change from positions to GTIDs |
