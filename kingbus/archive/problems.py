@@ -16,7 +16,6 @@ from kingbus.admin.health.subjects import ARCHIVE_SUBJECT
 from kingbus.admin.health.summary import format_duration_rounded_down
 from kingbus.base.inputs.units import parse_time
 from kingbus.base.problems import (
-    ARCHIVE_ENCRYPTION_ALERT,
     CodeWithRow,
     Effect,
     ProblemCode,
@@ -30,6 +29,7 @@ ARCHIVE_LAG_WARNING_SECONDS: Final = 600
 """`kingbus status` warns if the binlog archive is more than this many seconds behind. Normally even the source's
 current binlog file is uploaded every 30 s.
 """
+_ARCHIVE_ENCRYPTION_ALERT: Final = PrometheusAlertRule("KingbusArchiveEncryption", "5m")
 _ARCHIVE_INCOMPLETE_ALERT: Final = PrometheusAlertRule("KingbusArchiveIncomplete", "5m")
 
 
@@ -38,8 +38,17 @@ class ArchiveProblem(CodeWithRow):
 
     # The formatter would put each row into a second pair of brackets.
     # fmt: off
+    ARCHIVE_CLEAR = "archive-clear", ProblemKind(
+        "warning", _ARCHIVE_ENCRYPTION_ALERT,
+        "the members' logs are encrypted but the binlog archive is not",
+        "set archive.encrypt.key-file on every member, and restart one at a time",
+        "make one key with `openssl rand -hex 32`, and keep a copy outside the cluster. Put it in a file with mode "
+        "0600, set archive.encrypt.key-file on every member, and restart one at a time",
+        "whoever can read the archive can read every row",
+        restarts_member=True,
+    )
     ARCHIVE_KEY = "archive-key", ProblemKind(
-        "warning", ARCHIVE_ENCRYPTION_ALERT,
+        "warning", _ARCHIVE_ENCRYPTION_ALERT,
         "a member lacks one of the archive's encryption keys, so it cannot use the files encrypted with that key",
         "copy the file in archive.encrypt.key-file from a member that has the key",
         "copy the file in archive.encrypt.key-file from a member that has the key: it is read within a minute. If the "

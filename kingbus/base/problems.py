@@ -211,7 +211,6 @@ _DISK_RESERVE_TOO_SMALL_ALERT: Final = PrometheusAlertRule("KingbusReserveTooSma
 _VERSIONS_DIFFER_ALERT: Final = PrometheusAlertRule("KingbusVersionsDiffer", "1d")
 _CONFIGURATION_ALERT: Final = PrometheusAlertRule("KingbusConfiguration", "6h")
 _CERTIFICATE_UNUSABLE_ALERT: Final = PrometheusAlertRule("KingbusCertificateUnusable", "5m")
-ARCHIVE_ENCRYPTION_ALERT: Final = PrometheusAlertRule("KingbusArchiveEncryption", "5m")
 
 _SYNCHRONIZE_CLOCKS_ADVICE: Final = "synchronize the clocks: `chronyc tracking` or `timedatectl` shows their state"
 _RENEW_CERTIFICATE_ADVICE: Final = "put a new certificate and its key in the same files: they need no restart"
@@ -1099,15 +1098,6 @@ class ProblemCode(CodeWithRow):
         "make the archive writable: missing files are then written automatically; `kingbus archive status` shows the "
         "progress",
         "once the reserve is full, the relay waits for the archive, and readers get nothing new",
-    )
-    ARCHIVE_CLEAR = "archive-clear", ProblemKind(
-        "warning", ARCHIVE_ENCRYPTION_ALERT,
-        "the members' logs are encrypted but the binlog archive is not",
-        "set archive.encrypt.key-file on every member, and restart one at a time",
-        "make one key with `openssl rand -hex 32`, and keep a copy outside the cluster. Put it in a file with mode "
-        "0600, set archive.encrypt.key-file on every member, and restart one at a time",
-        "whoever can read the archive can read every row",
-        restarts_member=True,
     )
     # fmt: on
 

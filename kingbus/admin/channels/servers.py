@@ -10,11 +10,9 @@ from typing import Annotated, Final, Self
 import trio
 from pydantic import Field, StrictBool, model_validator
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ForbiddenError, UnavailableError
 from kingbus.admin.api.member_requests import Forward, unpacked
 from kingbus.admin.api.schema import PASSWORD_CHARACTERS_MAX, Data, ListenAddress, OfChannel
-from kingbus.admin.channels import models
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.models import ReplicaData, ServerStatusData, describe_replica
 from kingbus.admin.common.operation import (
@@ -222,7 +220,7 @@ class ReplicaPortOperations:
         body_is_optional=True,
         error_statuses=WRITE_ROUTE_ERROR_STATUSES,
     )
-    async def stop(self, request: schema.OfChannel) -> str:
+    async def stop(self, request: OfChannel) -> str:
         """Close this node's port for replicas and end their binlog streams. The port stays closed after a restart."""
         await (await self._get_channel_after_catch_up(request.channel)).listener.stop()
         return ""
@@ -244,7 +242,7 @@ class ReplicaPortOperations:
         error_statuses=(404,),
         has_large_reply=True,
     )
-    async def status(self, channel: ChannelName = "") -> models.ServerStatusData:
+    async def status(self, channel: ChannelName = "") -> ServerStatusData:
         of = self.channel(channel)
         shown = describe_listener_status(
             of.relay.state, of.relay.state.servers.get(self.node.status().member_id), running=of.listener.is_running

@@ -397,6 +397,7 @@ class SourceOperations:
         role=AdminApiRole.OPERATE,
         summary="Pull from another source server (fail over)",
         audit_words="switch/switched the relay to another source",
+        is_promotion_step=True,
         description="Reads the remaining transactions from the old source if it answers, pauses replication, and waits "
         "a few seconds for the new source to catch up. If their transactions match, the relay replicates from the new "
         "source. Otherwise nothing changes. A relay without GTIDs looks for its place in that server's binary log; "

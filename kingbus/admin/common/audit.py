@@ -9,15 +9,14 @@ import json
 import re
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import chain, islice
 from typing import Annotated, Any, Final
 
 import trio
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.member_requests import Forward, unpacked
-from kingbus.admin.api.schema import Data
+from kingbus.admin.api.schema import Data, time_text
 from kingbus.admin.common.operation import ForwardedLeaderOperation, QueryParameter, Route
 from kingbus.admin.common.proposals import propose
 from kingbus.base.errors import KingbusError
@@ -31,7 +30,6 @@ from kingbus.base.texts import escape_and_truncate
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
-from kingbus.relay.state.instances import list_approved_database_addresses, list_instances
 from kingbus.relay.state.last_lines import BYTES_MAX, LINES_MAX
 from kingbus.relay.state.old_records import read_stored
 from kingbus.relay.state.promotion import get_unfinished_promotion
@@ -41,14 +39,6 @@ AUDIT_LINES_PATH: Final = "/internal/audit"
 REQUEST_STARTED_AUDIT_TEXT: Final = "started; it connects to a server"
 """The status text of the audit line that is written before an admin request makes a node connect to a database server.
 The request's result is not known yet at that time.
-"""
-COMPARE_CANDIDATES_ACTION: Final = "GET /binlog/syncer/candidates"
-_ROUTINE_COMPARISON_FIELDS: Final = frozenset({"to", "accept_loss", "send_password", "channel"})
-_PROMOTION_STEPS: Final = frozenset(
-    {"PUT /binlog/syncer/promotion", "PUT /binlog/syncer/failover", "PUT /instances", "PUT /instances/sighting"}
-)
-"""The actions whose lines wait for the end of a promotion. Its beginning is not among them, so the audit log shows who
-promoted which server even if this node dies.
 """
 PROMOTION_STEP_WAIT_SECONDS: Final = 2.0
 QUEUED_AUDIT_LINES_MAX: Final = 1000
@@ -166,6 +156,7 @@ class AuditLogWriter:
         refusal: str = "",
         replicate: bool = True,
         is_limited: bool = True,
+        is_promotion_step: bool = False,
     ) -> None:
         """Write an admin request to the audit log, and wait briefly until the line is replicated to the other nodes.
 
@@ -198,36 +189,31 @@ class AuditLogWriter:
                 refusal=escape_and_truncate(refusal, _AUDIT_ACTION_CHARACTERS_MAX),
             )
         )
-        if not refusal and self._is_promotion_step(action, details):
+        if not refusal and is_promotion_step and self._is_promotion_open(details):
             due_at = trio.current_time() + PROMOTION_STEP_WAIT_SECONDS
             self._pause.deadline = min(self._pause.deadline, due_at)
         else:
             await self.flush_queued_lines()
 
-    def _is_promotion_step(self, action: str, details: str) -> bool:
-        fields = json.loads(details) if action in _PROMOTION_STEPS and details else None
-        state = self._state_of(fields.get("channel", "")) if isinstance(fields, dict) else None
+    def _read_request(self, details: str) -> tuple[Mapping[str, Any], RelayState | None]:
+        """Return the fields of a request, and the state of the channel that it names."""
+        fields = json.loads(details) if details else None
+        return (fields, self._state_of(fields.get("channel", ""))) if isinstance(fields, dict) else ({}, None)
+
+    def _is_promotion_open(self, details: str) -> bool:
+        _, state = self._read_request(details)
         return state is not None and get_unfinished_promotion(state.choice) is not None
 
-    def is_routine_guard_request(self, *, who: str, action: str, details: str) -> bool:
-        """Return whether a request is only the routine check of a recorded database server by a guard, which need not
-        enter the replicated audit log.
-
-        Such a request changes nothing, but it sends the source's password to the server. So it counts as routine only
-        if an administrator has approved the address, or if the audit log already shows the same request from the same
-        caller.
-        """
-        fields = json.loads(details) if action == COMPARE_CANDIDATES_ACTION and details else None
-        if not isinstance(fields, dict) or fields.keys() - _ROUTINE_COMPARISON_FIELDS:
+    def is_routine_request(self, route: Route, *, who: str, details: str) -> bool:
+        """Return whether the route says that a request need not enter the replicated audit log."""
+        if route.is_routine is None:
             return False
-        state = self._state_of(fields.get("channel", ""))
-        if fields.get("accept_loss") != "true" or state is None or state.choice is None:
-            return False
-        address, choice, config = fields.get("to"), state.choice, state.source_config
-        if all(each.address != address for each in list_instances(choice, config)):
-            return False
-        return address in list_approved_database_addresses(choice, config) or any(
-            (line.who, line.action, line.details, line.refusal) == (who, action, details, "") for line in self._held()
+        fields, state = self._read_request(details)
+        same = who, f"{route.method} {route.path}", details, ""
+        return state is not None and route.is_routine(
+            fields,
+            state,
+            lambda: any((each.who, each.action, each.details, each.refusal) == same for each in self._held()),
         )
 
     async def flush_queued_lines(self) -> None:
@@ -321,7 +307,7 @@ def _fraction_of_audit_capacity(lines: Sequence[AuditLine]) -> float:
 
 def _audit_line_to_reply(line: AuditLine) -> AuditData:
     return AuditData(
-        time=schema.time_text(line.time / 1e6) or "",
+        time=time_text(line.time / 1e6) or "",
         who=line.who,
         address=line.address,
         node=line.node,

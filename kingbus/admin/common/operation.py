@@ -190,6 +190,14 @@ class Route(AdminOperation):
     server's address, or an empty tuple if only saved addresses are used. None for other routes. Such requests are
     audited even if they change nothing.
     """
+    is_promotion_step: bool = False
+    """Whether the request's audit line waits for the end of an open promotion. Its beginning is no such step, so the
+    audit log shows who promoted which server even if this node dies.
+    """
+    is_routine: Callable[[Mapping[str, Any], RelayState, Callable[[], bool]], bool] | None = None
+    """Tells whether a request need not enter the replicated audit log. It gets the request's fields, the channel's
+    state, and a function that tells whether that log has the same request from the same caller.
+    """
     has_large_reply: bool = False
     """Whether the reply may be so large that it must be encoded in a thread."""
     cancel_on_disconnect: bool = False

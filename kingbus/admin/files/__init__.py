@@ -1,5 +1,5 @@
 """Admin operations on stored data.
 
-`binlog_files` and `file_list` list and read this node's binlog files, and `purges` removes old ones. `storage` hashes
-and reads the Raft log, and asks another member for those hashes.
+`binlog_files` lists and reads this node's binlog files, and `purges` removes old ones. `storage` hashes and reads the
+Raft log, and asks another member for those hashes.
 """

@@ -3,7 +3,8 @@
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
-from typing import Annotated, Any, Final, Self
+from dataclasses import dataclass
+from typing import Annotated, Final, Self
 
 from pydantic import Field, model_validator
 
@@ -18,8 +19,7 @@ from kingbus.admin.common.operation import (
     LostReplyRetryRule,
     Route,
 )
-from kingbus.admin.files import models
-from kingbus.admin.files.binlog_files import BinlogFileRoutes, IncludeGtidsParameter
+from kingbus.admin.files.binlog_files import BinlogFileRoutes, FileData, IncludeGtidsParameter
 from kingbus.admin.status.models import SeenReplicaData, describe_known_replica
 from kingbus.base.inputs.units import parse_time
 from kingbus.relay.accounts.roles import AdminApiRole
@@ -58,6 +58,7 @@ class PurgeBinlogs(OfChannel):
         return parse_time(self.before or "")
 
 
+@dataclass(eq=False, kw_only=True)
 class PurgeOperations:
     """The admin operations that purge old binlog files. The leader's `purger` decides which files to remove, and all
     nodes then remove the same files.
@@ -65,13 +66,10 @@ class PurgeOperations:
 
     TAG = "binlog"
 
-    def __init__(
-        self, *, channel: Callable[[str], Channel], purger: BinlogPurger, files: BinlogFileRoutes, forward: Forward
-    ) -> None:
-        self._channel = channel
-        self._purger = purger
-        self._files = files
-        self._forward = forward
+    channel: Callable[[str], Channel]
+    purger: BinlogPurger
+    files: BinlogFileRoutes
+    forward: Forward
 
     @Route(
         "GET",
@@ -85,21 +83,21 @@ class PurgeOperations:
     async def cut_off(self, to: str | None = None, before: str | None = None, channel: ChannelName = "") -> object:
         given = {"to": to, "before": before, "channel": channel or None}
         body = {name: value for name, value in given.items() if value is not None}
-        return await self._forward("GET", PURGE_PATH, body)
+        return await self.forward("GET", PURGE_PATH, body)
 
     @ForwardedLeaderOperation("GET", PURGE_PATH)
-    async def find_cut_off(self, request: PurgeBinlogs, channel: str) -> list[dict[str, Any]]:
+    async def find_cut_off(self, request: PurgeBinlogs, channel: str) -> list[SeenReplicaData]:
         """List the replicas that could no longer replicate after this purge, because they need a purged file that the
         archive cannot serve either.
         """
-        found = self._channel(channel)
+        found = self.channel(channel)
         until = request.before_seconds if request.to is None else request.to
-        lost = await self._purger.would_cut_off(until, channel=found.relay.state.channel)
+        lost = await self.purger.would_cut_off(until, channel=found.relay.state.channel)
         if found.archive is not None and found.archive.is_serving:
             files = found.relay.state.files[:-1]
             missing = [row.first_index for row in files if not found.archive.is_file_archived(row)]
             lost = [each for each in lost if any(at >= each.retention_need.index for at in missing)]
-        return [describe_known_replica(each, channel, time.time()).model_dump() for each in lost]
+        return [describe_known_replica(each, channel, time.time()) for each in lost]
 
     @Route(
         "POST",
@@ -113,9 +111,9 @@ class PurgeOperations:
     )
     async def purge(
         self, request: PurgeBinlogs, *, gtids: IncludeGtidsParameter = True
-    ) -> AsyncIterator[Sequence[models.FileData]]:
-        await self._forward("POST", PURGE_PATH, request.model_dump(mode="json", exclude_unset=True))
-        return self._files.files(request.channel, gtids=gtids)
+    ) -> AsyncIterator[Sequence[FileData]]:
+        await self.forward("POST", PURGE_PATH, request.model_dump(mode="json", exclude_unset=True))
+        return self.files.files(request.channel, gtids=gtids)
 
     @ForwardedLeaderOperation("POST", PURGE_PATH)
     async def purge_everywhere(self, request: PurgeBinlogs, channel: str) -> str:
@@ -124,11 +122,11 @@ class PurgeOperations:
         The remaining files are not returned, because their list may be too long for a call between nodes. The node that
         received the request lists them itself.
         """
-        number = self._channel(channel).relay.state.channel
+        number = self.channel(channel).relay.state.channel
         if request.to is not None:
-            await self._purger.purge_to(request.to, channel=number)
+            await self.purger.purge_to(request.to, channel=number)
         else:
-            await self._purger.purge_before(request.before_seconds, channel=number)
+            await self.purger.purge_before(request.before_seconds, channel=number)
         return ""
 
     @LeaderRoute(
@@ -142,9 +140,9 @@ class PurgeOperations:
         retry_rule=LostReplyRetryRule(already_done_http_status=404),
     )
     async def forget_replica(self, request: ForgetReplica, channel: str) -> str:
-        found = self._channel(channel)
+        found = self.channel(channel)
         # A connector that was refused before it got anything is known only for having been ahead.
         was_ahead = await found.source.ahead.forget_connector(request.uuid)
         with suppress(*((UnknownReplicaError, ReplicaStillAttachedError) if was_ahead else ())):
-            await self._purger.replicas.forget_replica(request.uuid, channel=found.relay.state.channel)
+            await self.purger.replicas.forget_replica(request.uuid, channel=found.relay.state.channel)
         return ""

@@ -320,8 +320,8 @@ class AccessMiddleware:
         if rule is None or note is None:
             await perform(send)
             return
-        action = f"{scope['method']} {scope['path']}"
-        if self._audit and self._audit.is_routine_guard_request(who=caller.name, action=action, details=details):
+        note = partial(note, is_promotion_step=rule.is_promotion_step)
+        if self._audit and self._audit.is_routine_request(rule, who=caller.name, details=details):
             # A guard checks the database servers constantly, which would flood the replicated audit log. Write such
             # routine requests only to this node's own log.
             note = partial(note, replicate=False)

@@ -3,8 +3,7 @@
 from collections.abc import Sequence
 from typing import Annotated
 
-from kingbus.admin.api import schema
-from kingbus.admin.api.schema import Data
+from kingbus.admin.api.schema import Data, time_text
 from kingbus.admin.common.operation import QueryParameter, Route
 from kingbus.base.pb.command_pb2 import JournalLine
 from kingbus.relay.accounts.roles import AdminApiRole
@@ -63,7 +62,7 @@ def select_journal_entries(held: Sequence[JournalLine], *, after: int, limit: in
     return [
         JournalData(
             id=line.time,
-            time=schema.time_text(line.time / 1e6) or "",
+            time=time_text(line.time / 1e6) or "",
             kind=line.kind,
             subject=line.subject,
             state=line.state,

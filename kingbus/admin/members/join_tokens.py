@@ -23,7 +23,6 @@ from urllib.parse import urlsplit
 from google.protobuf.message import DecodeError
 from pydantic import Field, StrictBool, StrictInt
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import (
     BadRequestError,
     ConflictError,
@@ -49,9 +48,8 @@ from kingbus.admin.common.operation import (
 from kingbus.admin.common.proposals import propose
 from kingbus.admin.keys.client_certificates import wait_for_current_and_former_cas
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
-from kingbus.admin.members import models
 from kingbus.admin.members.changes import MemberOperations, member_list_from_state, was_member_added
-from kingbus.admin.members.models import AddMember
+from kingbus.admin.members.models import AddMember, MemberData
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
 from kingbus.base.membership.cluster import ChangeKind, MemberChange
@@ -292,7 +290,7 @@ class JoinTokenOperations:
             build_success_reply=member_list_from_state,
         ),
     )
-    async def admit(self, request: AdmitMember) -> list[models.MemberData]:
+    async def admit(self, request: AdmitMember) -> list[MemberData]:
         """On the leader, add a node that presents a valid join token to the cluster, and return the list of members.
 
         The same node may repeat the request. The token is marked as used before the node is added, so that one token
@@ -316,7 +314,7 @@ class JoinTokenOperations:
             _log.info("join token used", id=token.id, member=member.name)
         return await self.members.add_validated_member(member, is_added=is_added)
 
-    def check_name_and_url_unused(self, request: models.AddMember) -> None:
+    def check_name_and_url_unused(self, request: AddMember) -> None:
         """Raise MembershipError if another cluster member already has the joining node's name or peer URL. This is
         checked early, so that a doomed attempt does not use up the one-time join token.
         """
@@ -345,11 +343,11 @@ class JoinTokenOperations:
         if token.used_by and not self._is_retry_by_same_node(token, request.member):
             raise GoneError(f"join token {token.id} was used by {token.used_by}", hint=_CREATE_TOKEN_HINT)
         if token.expires <= read_voters_time(self.node):
-            at = schema.time_text(token.expires)
+            at = time_text(token.expires)
             raise GoneError(f"join token {token.id} expired at {at}", hint=_CREATE_TOKEN_HINT)
         return token
 
-    def _is_retry_by_same_node(self, token: JoinToken, member: models.AddMember) -> bool:
+    def _is_retry_by_same_node(self, token: JoinToken, member: AddMember) -> bool:
         """Return whether the request comes from the node that already used this one-time join token, and is a retry
         before that node has ever run as a cluster member.
         """
@@ -412,7 +410,7 @@ class JoinCallHandler:
         return {"members": members, "cluster_key": (await self.keys.export_keys_for_peer()).hex()}
 
     async def _audit_join_attempt(
-        self, who: str, member: models.AddMember, *, refusal: str = "", replicate: bool = True
+        self, who: str, member: AddMember, *, refusal: str = "", replicate: bool = True
     ) -> None:
         await self.audit.record_request(
             who=who,
@@ -439,21 +437,21 @@ def describe_join_token(token: JoinToken, now: float) -> TokenData:
     )
 
 
-def encode_join_request(member: models.AddMember, keys: ClusterKeyring) -> bytes:
+def encode_join_request(member: AddMember, keys: ClusterKeyring) -> bytes:
     """Build the body of the call, with a proof for each key of the file. The cluster may use any of them."""
     text = member.model_dump_json(exclude_unset=True)
     proofs = [each.encrypt_text("", _purpose(text)).SerializeToString() for each in (keys, *keys.decrypt_only_keys)]
     return json.dumps({"member": text, "proofs": [b64encode(each).decode() for each in proofs]}).encode()
 
 
-def decode_join_request(body: bytes, keys: ClusterKeyring) -> models.AddMember:
+def decode_join_request(body: bytes, keys: ClusterKeyring) -> AddMember:
     """Return the node that asks. Raises CallRefusedError unless it has the cluster's present key."""
     try:
         request = json.loads(body)
         text = str(request["member"])
         proofs = [Sealed.FromString(b64decode(each)) for each in request["proofs"]]
         keys.open(next((each for each in proofs if each.key_id == keys.key_id), Sealed()), _purpose(text))
-        member = validated(models.AddMember, json.loads(text))
+        member = validated(AddMember, json.loads(text))
     except SecretError:
         raise CallRefusedError(403, "the node's cluster-key-file lacks the cluster's key") from None
     except ValueError, KeyError, TypeError, RecursionError, DecodeError, KingbusError:
@@ -494,7 +492,7 @@ class ListedNodeAdmission:
         return b""
 
     @ForwardedLeaderOperation("POST", _ADMIT_LISTED_PATH, needs_peer_port=True)
-    async def admit_listed(self, request: models.AddMember) -> bool:
+    async def admit_listed(self, request: AddMember) -> bool:
         """Add the node as a learner that will be promoted, unless it is a member. Return whether it was added."""
         known = self.node.cluster.named(request.name)
         if known is not None and normalize_url(request.peer_url) in known.peer_urls:

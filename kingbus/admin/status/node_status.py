@@ -8,7 +8,6 @@ from typing import Annotated, Final
 
 import trio
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.codes import CATCHING_UP
 from kingbus.admin.api.errors import BadRequestError, UnavailableError, no_leader
 from kingbus.admin.api.schema import member_id_text, time_text
@@ -181,7 +180,7 @@ class NodeOperations:
                 raise UnavailableError("the lag behind the source is unknown")
             if lag > lag_seconds_max:
                 raise UnavailableError(f"this node is {lag:.0f} s behind the source; the limit is {lag_seconds_max:g}")
-        return models.HealthData(role=status.role, leader=schema.member_id_text(status.leader_id), lag_seconds=lag)
+        return models.HealthData(role=status.role, leader=member_id_text(status.leader_id), lag_seconds=lag)
 
     async def _measure_lag_seconds(self, channel: str) -> float | None:
         """Return how many seconds this node's binary log lags behind the source: the leader's replication lag plus this

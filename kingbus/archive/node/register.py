@@ -12,6 +12,7 @@ import trio
 from kingbus.admin.service.additions import Additions
 from kingbus.archive.node.backups import BackupOperations
 from kingbus.archive.node.routes import ArchiveOperations
+from kingbus.base.feature_problems import register_problems
 from kingbus.cluster.node.admission import Admission
 from kingbus.daemon.features import Feature, Join, Node
 from kingbus.daemon.startup.options import NodeOptions
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
 
 def register() -> Feature:
+    register_problems("kingbus.archive.problems")
     return Feature(watch_founding=_watch_founding, prepare=_prepare, join=_add_operations)
 
 

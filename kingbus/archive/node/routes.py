@@ -15,8 +15,7 @@ from kingbus.admin.api.errors import ConflictError, NotFoundError, UnavailableEr
 from kingbus.admin.api.schema import Body, Data, time_text
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.common.operation import WRITE_ROUTE_ERROR_STATUSES, ForwardedLeaderOperation, Route
-from kingbus.admin.files.file_list import compress_text, decompress_text
-from kingbus.admin.files.models import ArchivedFileData
+from kingbus.admin.files.binlog_files import compress_text, decompress_text
 from kingbus.admin.health.status_rows import are_archive_counts_unknown
 from kingbus.archive.errors import ArchiveError
 from kingbus.archive.node.archiver import Archiver
@@ -31,6 +30,7 @@ if TYPE_CHECKING:
     from kingbus.archive.files.archived_file import ArchivedFile
     from kingbus.archive.node.checks import ArchiveVerifier
 
+
 ARCHIVED_FILES_PER_CHUNK: Final = 20
 ARCHIVE_PROGRESS_PATH: Final = "/internal/archive/end"
 ARCHIVE_PROGRESS_CALL_SECONDS_MAX: Final = 1.0
@@ -43,6 +43,27 @@ class VerifyArchivedFile(Body):
 
     file: Annotated[str, Field(min_length=1, max_length=512)]
     chunk: Annotated[StrictInt, Field(ge=0)] = 0
+
+
+class ArchivedFileData(Data):
+    """A binlog file that has been copied to the archive. The nodes may already have purged their
+    own copy.
+    """
+
+    name: str
+    size: int
+    epoch: int
+    complete: bool
+    first_index: int
+    previous_gtids: str
+    gtids: str
+    missing_before: str | None
+    follows_gap: bool = False
+    first_time: str | None
+    last_time: str | None
+    object: str
+    sha256: str
+    compression: str
 
 
 class ArchivedSizeData(Data):

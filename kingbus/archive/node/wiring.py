@@ -279,7 +279,7 @@ class ArchiveComponents:
             yield Problem(code=ProblemCode.MEMBER_WARNS, text=UNKNOWN_BACKUPS_WARNING, action=action)
         if self._leaks_rows:
             text = "its log is encrypted, but the archive gets every row in clear text"
-            yield Problem(code=ProblemCode.ARCHIVE_CLEAR, text=text)
+            yield Problem(code=ArchiveProblem.ARCHIVE_CLEAR, text=text)
 
     def files_needed_by_archiver(self) -> Iterator[tuple[str, str]]:
         """On the leader, yield the archiver's name and the oldest binlog file that is not archived yet.

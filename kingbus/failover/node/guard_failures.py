@@ -5,7 +5,6 @@ from typing import Annotated, Final
 
 from pydantic import Field
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.schema import OfChannel
 from kingbus.admin.channels.stored_source import require_chosen_source
 from kingbus.admin.common.operation import LeaderRoute
@@ -115,7 +114,7 @@ class GuardFailureOperations:
         description="A failure that happens again is reported again.",
         body_is_optional=True,
     )
-    async def clear(self, request: schema.OfChannel) -> str:
+    async def clear(self, request: OfChannel) -> str:
         del request  # The router has used its channel.
 
         def change(choice: SourceChoice) -> None:

@@ -12,9 +12,8 @@ from typing import Annotated, Any, Final, Literal, TypeAlias
 import trio
 from pydantic import Field
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError, SourceRefusedError
-from kingbus.admin.api.schema import Data, OfChannel
+from kingbus.admin.api.schema import Data, OfChannel, time_text
 from kingbus.admin.channels.models import (
     Failover,
     FailoverReadinessData,
@@ -28,11 +27,10 @@ from kingbus.admin.channels.stored_source import require_chosen_source
 from kingbus.admin.common.operation import LeaderRoute
 from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.base.problems import Effect, Problem, ProblemCode
-from kingbus.failover.node import models
 from kingbus.failover.node.departures import ListenerDepartures
 from kingbus.failover.node.guard_failures import list_failure_problems
 from kingbus.failover.node.instances import DatabaseServerOperations
-from kingbus.failover.node.models import Schedule
+from kingbus.failover.node.models import GuardReport, Schedule
 from kingbus.failover.node.promotion_record import event_schedule_to_record
 from kingbus.failover.node.readiness import combine_reports, describe_readiness, explain_silence, list_obstacle_problems
 from kingbus.mysql.servers.group import list_stored_group_members
@@ -167,7 +165,7 @@ class GuardOperations:
     outages: LeaderlessPeriodTracker
     departures: ListenerDepartures
     clock: Callable[[], float]
-    _reports: dict[str, tuple[float, models.GuardReport]] = field(default_factory=dict, init=False)
+    _reports: dict[str, tuple[float, GuardReport]] = field(default_factory=dict, init=False)
     _answered: set[str] = field(default_factory=set, init=False)
     """The guards whose latest report followed closely on another, so that it rests on a recent answer."""
     _heard_since: float = field(default=-math.inf, init=False)
@@ -184,7 +182,7 @@ class GuardOperations:
         reply_data_type=GuardViewData,
         is_read_only_post=True,
     )
-    async def report(self, request: models.GuardReport) -> dict[str, Any]:
+    async def report(self, request: GuardReport) -> dict[str, Any]:
         self._reports = dict(list(self._recent_guard_reports().items())[:TRACKED_GUARDS_MAX])
         self._answered = {*self._answered, request.name} & self._reports.keys()
         self._reports[request.name] = trio.current_time(), request
@@ -225,7 +223,7 @@ class GuardOperations:
             lost_commits=reach.lacks if reach.lacks == SOURCE_LACKS_TRANSACTIONS_REASON else "",
             hung_source=choice.address if self.reach.has_hung_disk() else "",
             keeps_instances=self.records.is_source_chosen,
-            maintenance_until=schema.time_text(choice.maintenance_until) if is_paused else None,
+            maintenance_until=time_text(choice.maintenance_until) if is_paused else None,
             primary_evidence=primary_evidence(choice, self.relay.state.last_complete_gtid),
             seconds_since_outage=self.outages.seconds_since_last_outage(),
             is_checked_since_outage=self.reach.is_checked_since_outage(),
@@ -380,7 +378,7 @@ class GuardOperations:
         is_same = facts is not None and entry.identity in {"", facts.uuid}
         return "read-only" if facts is not None and is_same and not facts.is_writable else ""
 
-    def _recent_guard_reports(self) -> dict[str, tuple[float, models.GuardReport]]:
+    def _recent_guard_reports(self) -> dict[str, tuple[float, GuardReport]]:
         since = trio.current_time() - GUARD_REPORT_EXPIRY_SECONDS
         return {name: each for name, each in self._reports.items() if each[0] > since}
 

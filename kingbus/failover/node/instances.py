@@ -10,9 +10,8 @@ from typing import Annotated, Any, Final
 import trio
 from pydantic import Field
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError
-from kingbus.admin.api.schema import OfChannel
+from kingbus.admin.api.schema import OfChannel, time_text
 from kingbus.admin.channels.models import CandidateData, ChangeApprovals, CompareCandidates, InstanceData, NameServer
 from kingbus.admin.channels.source_switch import SourceFailover, copy_with_addresses, next_failover_address
 from kingbus.admin.channels.stored_source import (
@@ -152,6 +151,7 @@ class DatabaseServerOperations:
         role=AdminApiRole.OPERATE,
         summary="Register a database server for failover, or change its record",
         audit_words=_word_edit,
+        is_promotion_step=True,
         description="From then on, the leader logs in to this server with the replication account. Guards log in to it "
         "only after an administrator has approved the address.",
         dials=("address",),
@@ -277,7 +277,7 @@ class DatabaseServerOperations:
 
         require_chosen_source(self.records, "database servers")
         await self.records.update_source_choice(change)
-        return schema.time_text(until) or ""
+        return time_text(until) or ""
 
     @ForwardedLeaderOperation("GET", CANDIDATES_PATH)
     async def candidates(self, request: CompareCandidates) -> list[dict[str, Any]]:
@@ -454,7 +454,7 @@ def _build_instance_reply(
         **recorded,
         lacks=entry.suspect,
         suspect_number=record.suspect_number,
-        verified_at=schema.time_text(record.verified_at),
+        verified_at=time_text(record.verified_at),
         lax_flushing=record.lax_flushing,
         server_id=server_id,
         is_approved=is_approved,

@@ -113,6 +113,7 @@ class PromotionOperations:
         role=AdminApiRole.OPERATE,
         summary="Record a step of a promotion",
         audit_words="continue a promotion",
+        is_promotion_step=True,
         description="Once a promotion is `switched`, meaning that the relay replicates from "
         "the new source, it can no longer be called off.",
         reply_data_type=PromotionData,

@@ -17,6 +17,7 @@ from kingbus.admin.journal.change_detector import JournalObservation
 from kingbus.admin.journal.writer import Observations
 from kingbus.admin.service.additions import Additions
 from kingbus.admin.status.models import ProxyData, ProxyReport
+from kingbus.base.feature_problems import register_problems
 from kingbus.base.membership.member import Member
 from kingbus.base.net.open_files import PortConnectionLimits
 from kingbus.cluster.node.clocks import read_voters_time
@@ -46,6 +47,7 @@ from kingbus.relay.state.instances import is_maintenance_in_effect, list_instanc
 
 
 def register() -> Feature:
+    register_problems("kingbus.failover.problems")
     return Feature(join=_join)
 
 

@@ -8,7 +8,6 @@ from typing import Annotated, Any, Final, Literal
 
 from pydantic import Field
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError
 from kingbus.admin.api.schema import Body, Data, OfChannel
 from kingbus.admin.channels.stored_source import require_chosen_source
@@ -109,7 +108,7 @@ class ReviewOperations:
         is_read_only_post=True,
         body_is_optional=True,
     )
-    async def read(self, request: schema.OfChannel) -> dict[str, Any]:
+    async def read(self, request: OfChannel) -> dict[str, Any]:
         del request
         choice = self._relay.state.choice or SourceChoice()
         review = choice.review

@@ -2,7 +2,7 @@
 `/primary` check. The node that receives a request fetches most of the data from the leader.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -13,6 +13,23 @@ from kingbus.admin.common.operation import WRITE_ROUTE_ERROR_STATUSES, ChannelNa
 from kingbus.failover.node.instances import CANDIDATES_PATH, INSTANCES_PATH, add_unchecked_replica_rows
 from kingbus.failover.node.proxies.primary_reads import PrimaryReads
 from kingbus.relay.accounts.roles import AdminApiRole
+from kingbus.relay.state.instances import list_approved_database_addresses, list_instances
+from kingbus.relay.state.relay_state import RelayState
+
+
+def _is_routine_comparison(fields: Mapping[str, Any], state: RelayState, is_repeated: Callable[[], bool]) -> bool:
+    """Return whether a request is only the routine check of a recorded database server by a guard.
+
+    Such a request changes nothing, but it sends the source's password to the server. So it counts as routine only if an
+    administrator has approved the address, or if the audit log already shows the same request from the same caller.
+    """
+    address, choice, config = fields.get("to"), state.choice, state.source_config
+    has_other_fields = fields.keys() - {"to", "accept_loss", "send_password", "channel"}
+    if has_other_fields or fields.get("accept_loss") != "true" or choice is None:
+        return False
+    if all(each.address != address for each in list_instances(choice, config)):
+        return False
+    return address in list_approved_database_addresses(choice, config) or is_repeated()
 
 
 @dataclass(eq=False, kw_only=True)
@@ -45,6 +62,7 @@ class ServerRoutes:
         role=AdminApiRole.OPERATE,
         summary="Compare the candidates for the next source",
         audit_words="compare the candidates for the next source",
+        is_routine=_is_routine_comparison,
         description="The leader logs in to each configured source address with the replication account, and compares "
         "the server's transactions with the relay. Connected replicas are listed without a check. With `to`, only that "
         "address is checked; an unconfigured server that asks for the clear-text password also needs `send_password`. "

@@ -205,6 +205,7 @@ class PossibleRowLossOperations:
         role=AdminApiRole.OPERATE,
         summary="Report a database server's start time, flush settings and replication filters",
         audit_words="report the settings of a server",
+        is_promotion_step=True,
         description="If the report shows that the server may have lost rows, the leader "
         "marks it as suspect, which blocks its promotion.",
         reply_data_type=SightingData,

@@ -21,10 +21,9 @@ from typing import Annotated, Final, Self
 import trio
 from pydantic import AfterValidator, Field, StrictBool, StrictInt, model_validator
 
-from kingbus.admin.api import schema
 from kingbus.admin.api.errors import ConflictError, NotFoundError
 from kingbus.admin.api.member_requests import Forward, unpacked
-from kingbus.admin.api.schema import Body, OfChannel, Tables
+from kingbus.admin.api.schema import Body, OfChannel, Tables, time_text
 from kingbus.admin.channels.channel import Channel
 from kingbus.admin.channels.source_status import SourceStatus
 from kingbus.admin.common.operation import (
@@ -330,7 +329,7 @@ class RecoveryOperations:
             **dict(self._describe_recovery(user)),
             password=password,
             certain=found.is_log_complete,
-            received_until=schema.time_text(found.received_until),
+            received_until=time_text(found.received_until),
         )
 
     async def _find_recovery_stop_position(self, request: BeginRecovery) -> RecoveryEndAtTime:
@@ -397,13 +396,13 @@ class RecoveryOperations:
             user=user.name,
             channel=channel,
             end=LogEndData(
-                time=schema.time_text(user.end.time),
+                time=time_text(user.end.time),
                 gtid_set=_format_encoded_gtid_set(user.end.executed),
                 file=user.end.file_name,
                 position=user.end.position,
             ),
             addresses=addresses(of_channel, self.node, self.relays.state),
-            expires=schema.time_text(user.expires),
+            expires=time_text(user.expires),
             without=format_gtids_as_list(decode_cached_gtid_set(user.left_out)) if user.left_out else [],
             empties=user.empties,
             only=list(user.tables),

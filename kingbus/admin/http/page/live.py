@@ -1,9 +1,11 @@
-"""Collects the cluster state that the status web page shows, once per refresh for all connected browsers."""
+"""Collects the cluster state that the status web page shows, once per refresh for all connected browsers, including how
+far back in time the binlog files of a channel and of its archive go.
+"""
 
 import json
 import time
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, get_args
+from typing import Any, Final, TypedDict, get_args
 
 import trio
 
@@ -13,13 +15,14 @@ from kingbus.admin.health.report import SourceStatus
 from kingbus.admin.health.site import summarize_channels
 from kingbus.admin.health.status_rows import receiver_status_by_channel
 from kingbus.admin.health.subjects import Subject, SubjectKind
-from kingbus.admin.http.page import events, reach
+from kingbus.admin.http.page import events
 from kingbus.admin.http.page.headline import build_headline
 from kingbus.admin.http.page.replica_rows import add_instance_addresses, build_replica_rows
 from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.admin.status.examiner import HealthCheckResult
 from kingbus.admin.status.history import SAMPLE_INTERVAL_SECONDS, ThroughputAndLagSample
 from kingbus.base.gtid_texts import shorten_gtid_sets
+from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.base.problems import Severity
 from kingbus.base.texts import quote_shell_word
 
@@ -102,14 +105,14 @@ class StatusPageDataCache:
         samples, and the oldest stored and archived binlog files.
         """
         operations = self._operations
-        names = operations.channels.list_channel_names()
+        names, archive = operations.channels.list_channel_names(), operations.channel("").archive
         audit, journal = (operations.audit.last(), operations.journal.events())
         return {
             "lately": events.merge_recent_events(audit, journal[-events.STATUS_PAGE_EVENTS_MAX :], self._audit_words),
             "failover_steps": events.failover_steps(journal),
             "history": {"step_seconds": SAMPLE_INTERVAL_SECONDS, "samples": samples},
-            "logs": {name: reach.local_binlog_file_range(operations.channel(name)) for name in names},
-            "archived": reach.archive_file_range(operations.channel("")),
+            "logs": {name: _describe_reach(operations.channel(name).relay.state.files) for name in names},
+            "archived": None if archive is None else _describe_reach(archive.list_file_rows()),
         }
 
 
@@ -173,3 +176,18 @@ def _source_page_data(channel: str, source: SourceStatus, worst: Mapping[str, st
     address = fields["current_addr"] or fields["mysql_addr"]
     subject = str(Subject(SubjectKind.SOURCE, str(address), channel))
     return {"channel": channel, "severity": worst.get(subject), **fields}
+
+
+class Reach(TypedDict):
+    """How much binlog history is stored, for the status page: the oldest binlog file's name, the Unix time of its first
+    event, and the number of files.
+    """
+
+    oldest: str
+    since: int | None
+    files: int
+
+
+def _describe_reach(files: Sequence[FileRow]) -> Reach | None:
+    """Return the oldest of a channel's stored or archived binlog files and their number, or None if there are none."""
+    return Reach(oldest=files[0].served_name, since=files[0].first_time or None, files=len(files)) if files else None

@@ -2,8 +2,8 @@
 
 import pytest
 
-from kingbus.admin.files import file_list
-from kingbus.admin.files.file_list import BinlogFileLister
+from kingbus.admin.files import binlog_files
+from kingbus.admin.files.binlog_files import BinlogFileLister
 from kingbus.archive.node.routes import ArchivedFileLister
 from kingbus.base.pb.command_pb2 import Command, Purge
 from kingbus.mysql.binlog.gtid import GtidSet
@@ -43,7 +43,7 @@ async def listed(lists: BinlogFileLister, state: RelayState, *, with_sets: bool 
 
 @pytest.mark.parametrize("at_once", [1, 2, 100])
 async def test_each_file_lists_its_previous_gtids(at_once: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(file_list, "FILES_AT_ONCE", at_once)
+    monkeypatch.setattr(binlog_files, "FILES_AT_ONCE", at_once)
     state, lists = state_with(5), BinlogFileLister()
     wanted = ["", *(str(gtids(f"a:1-{number}")) for number in range(1, 5))]
     assert await listed(lists, state) == wanted
@@ -86,7 +86,7 @@ async def test_file_list_decodes_gtids_of_closed_binlogs_only_once(monkeypatch: 
             decoded.append(data)
             return GtidSet.decode(data)
 
-    monkeypatch.setattr(file_list, "GtidSet", Counted)
+    monkeypatch.setattr(binlog_files, "GtidSet", Counted)
     await listed(lists, state)
     assert len(decoded) == 1
 
@@ -111,7 +111,7 @@ async def test_cached_gtid_strings_are_evicted_when_their_archived_binlog_is_del
 
 
 async def test_files_purged_during_a_listing_are_omitted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(file_list, "FILES_AT_ONCE", 1)
+    monkeypatch.setattr(binlog_files, "FILES_AT_ONCE", 1)
     monkeypatch.setattr(packed_sets, "PACKED_FROM_BYTES", 0)  # as if the sets were large
     state, lists = state_with(5), BinlogFileLister()
     names = []
