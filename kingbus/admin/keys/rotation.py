@@ -5,7 +5,11 @@ it in their `cluster-key-file`. The leader then re-encrypts the stored secrets. 
 keep using certificates derived from the former key, so that a node that was down can return.
 
 The CA is derived from the key and a generation number, and nodes refuse each other's certificates of an earlier
-generation. Client certificates can also be revoked by name.
+generation.
+
+The CA also issues TLS client certificates, for admin API users and for replicas whose account has a REQUIRE clause, and
+these can be revoked by name. It signs each client's public key; the private key stays with the client. The clients'
+names are recorded in the Raft log (`ClusterKey`), which is needed for revoking certificates and rotating the authority.
 """
 
 import hashlib
@@ -13,28 +17,36 @@ import secrets
 import ssl
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 import trio
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
-from kingbus.admin.api.errors import ConflictError, NotFoundError, UnavailableError
+from kingbus.admin.api import schema
+from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundError, UnavailableError
 from kingbus.admin.common.operation import LeaderRoute, Route
 from kingbus.admin.common.proposals import NodeLaggingError, catch_up, propose
 from kingbus.admin.keys import models
-from kingbus.admin.keys.client_certificates import (
-    CA_ROTATIONS_UNTIL_CERT_INVALID,
-    clients_expiring_at_next_rotation,
-    issue_client_certificate,
-    list_client_certificates,
-    record_ca_rotation,
-    record_issued_certificate,
-)
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.base.log import get_logger
 from kingbus.base.membership.cluster import Cluster
-from kingbus.base.pb.command_pb2 import ClusterKey, Command, FormerAuthority, JoinToken, RevokedCertificates
+from kingbus.base.pb.command_pb2 import (
+    ClusterKey,
+    Command,
+    FormerAuthority,
+    IssuedCertificates,
+    JoinToken,
+    RevokedCertificates,
+)
 from kingbus.base.problems import Problem, ProblemCode
-from kingbus.base.security.authority import ClusterCertificateAuthority, TrustedAuthorities
+from kingbus.base.security.authority import (
+    AuthorityLineage,
+    ClientPublicKey,
+    ClusterCertificateAuthority,
+    TrustedAuthorities,
+)
 from kingbus.base.security.revocations import RevokedClientCertificates
 from kingbus.base.texts import format_and_n_more_suffix, format_shell_arguments
 from kingbus.cluster.node.raft_driver import RaftDriver
@@ -56,6 +68,15 @@ snapshot.
 _CERTIFICATES_PATH: Final = "/authority/certificates"
 CLIENT_NAMES_IN_ERROR_MAX: Final = 10
 """The most clients that an error message lists by name."""
+
+CERTIFIED_CLIENT_NAMES_MAX: Final = 1000
+"""The maximum number of client names with valid TLS certificates. Each name adds up to 75 bytes to every
+Raft snapshot.
+"""
+CA_ROTATIONS_UNTIL_CERT_INVALID: Final = 2
+"""A client certificate is no longer valid after this many rotations of the cluster's certificate authority, unless an
+operator's CA file still names the old authority.
+"""
 
 
 class KeyRotationOperations:
@@ -508,3 +529,105 @@ def _find_obsolete_revocation(revoked: Iterable[RevokedCertificates]) -> Revoked
             "unless a configured CA file still trusts the former authority",
         )
     return found
+
+
+async def wait_for_current_and_former_cas(keys: ClusterKeyDistributor) -> AuthorityLineage:
+    """Return the cluster's current and former certificate authorities, after waiting for the cluster key from which
+    they are derived. Raises UnavailableError if this node does not get the key in time.
+    """
+    await keys.wait_for_cluster_key()
+    lineage = keys.client_ca_history
+    assert lineage is not None, "it follows from the key"
+    return lineage
+
+
+def issue_client_certificate(
+    authority: ClusterCertificateAuthority, revoked: RevokedClientCertificates, request: models.IssueCertificate
+) -> models.IssuedCertificateData:
+    """Sign a TLS client certificate for the public key in the request. Earlier revocations of the same name do not
+    affect the new certificate. Raises BadRequestError for an unusable public key.
+    """
+    key = _parse_client_public_key(request.public_key)
+    now = datetime.now(UTC)
+    until = now + timedelta(seconds=request.ttl)
+    issued = max(now, datetime.fromtimestamp(revoked.earliest_valid_issue_time(request.name), UTC))
+    prefix = revoked.get_valid_serial_prefix(request.name)
+    certificate = authority.issue_client_certificate(request.name, key, now=issued, until=until, serial_prefix=prefix)
+    return models.IssuedCertificateData(
+        name=request.name, certificate=certificate, expires=schema.time_text(until.timestamp()) or ""
+    )
+
+
+def _parse_client_public_key(pem: str) -> ClientPublicKey:
+    try:
+        key = load_pem_public_key(pem.encode())
+    except ValueError:
+        key = None
+    if not isinstance(key, (ec.EllipticCurvePublicKey, ed25519.Ed25519PublicKey, rsa.RSAPublicKey)):
+        raise BadRequestError("public_key must be a public key in PEM form: RSA, EC or Ed25519")
+    return key
+
+
+def record_issued_certificate(announced: ClusterKey, name: str, *, ttl: int) -> None:
+    """Add the client `name` and its certificate's expiry time to the list of issued TLS certificates in `announced`.
+    Raises ConflictError if too many other names have valid certificates.
+    """
+    now = int(time.time())
+    others = [each for each in announced.issued if each.name != name]
+    if len(others) >= CERTIFIED_CLIENT_NAMES_MAX:
+        # Expired records go only to make room, because this node's clock may be ahead.
+        others = [each for each in others if each.expires > now]
+    if len(others) >= CERTIFIED_CLIENT_NAMES_MAX:
+        raise ConflictError(
+            f"{CERTIFIED_CLIENT_NAMES_MAX} other names have valid certificates, which is the limit",
+            hint="revoke unneeded client certificates, or issue them with a shorter --ttl; "
+            "to list them: kingbus ca issued",
+        )
+    # Only one expiry time is stored per client name. Keep the latest, because an earlier certificate for this name from
+    # the current CA may outlive the new certificate.
+    earlier = [each.expires for each in announced.issued if each.name == name and not each.changes]
+    expires = max([now + ttl, *earlier])
+    del announced.issued[:]
+    announced.issued.extend([*others, IssuedCertificates(name=name, expires=expires)])
+
+
+def record_ca_rotation(announced: ClusterKey) -> None:
+    """Count one more rotation of the cluster's certificate authority for each issued and each revoked client
+    certificate. Drop the records of issued certificates that are now `CA_ROTATIONS_UNTIL_CERT_INVALID` rotations old,
+    and therefore invalid.
+    """
+    for revoked in announced.revoked:
+        revoked.changes += 1
+    for issued in announced.issued:
+        issued.changes += 1
+    left = [each for each in announced.issued if each.changes < CA_ROTATIONS_UNTIL_CERT_INVALID]
+    del announced.issued[:]
+    announced.issued.extend(left)
+
+
+def clients_expiring_at_next_rotation(announced: ClusterKey) -> list[str]:
+    """Return the names of the clients whose TLS certificates are valid now, but would become invalid if the cluster's
+    certificate authority were rotated once more.
+    """
+    changes, now = CA_ROTATIONS_UNTIL_CERT_INVALID - 1 - bool(announced.former_id), time.time()
+    issued = (each for each in announced.issued if each.expires > now)
+    return sorted(each.name for each in issued if each.changes == changes)
+
+
+def list_client_certificates(announced: ClusterKey | None) -> list[models.ClientCertificateData]:
+    """List the names that have valid or revoked client certificates."""
+    if announced is None:
+        return []
+    now = time.time()
+    expires = {each.name: each.expires for each in announced.issued if each.expires > now}
+    revoked = {each.name: each.time for each in announced.revoked}
+    outdated = clients_expiring_at_next_rotation(announced)
+    return [
+        models.ClientCertificateData(
+            name=name,
+            expires=schema.time_text(expires.get(name)),
+            outdated=name in outdated,
+            revoked=schema.time_text(revoked.get(name)),
+        )
+        for name in sorted({*expires, *revoked})
+    ]

@@ -46,8 +46,8 @@ from kingbus.admin.common.operation import (
     Route,
 )
 from kingbus.admin.common.proposals import propose
-from kingbus.admin.keys.client_certificates import wait_for_current_and_former_cas
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
+from kingbus.admin.keys.rotation import wait_for_current_and_former_cas
 from kingbus.admin.members.changes import MemberOperations, member_list_from_state, was_member_added
 from kingbus.admin.members.models import AddMember, MemberData
 from kingbus.base.errors import KingbusError

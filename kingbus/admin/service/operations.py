@@ -19,9 +19,8 @@ from kingbus.admin.files.purges import PurgeOperations
 from kingbus.admin.files.storage import MemberStorageOperations, RaftLogInspectionOperations
 from kingbus.admin.journal.reader import JournalReader
 from kingbus.admin.keys.rotation import KeyRotationOperations
-from kingbus.admin.members.changes import MemberOperations
+from kingbus.admin.members.changes import MemberOperations, MemberReplacement
 from kingbus.admin.members.join_tokens import JoinTokenOperations, ListedNodeAdmission
-from kingbus.admin.members.renewal import MemberReplacement
 from kingbus.admin.members.stopping import StopTurns
 from kingbus.admin.service.additions import Additions
 from kingbus.admin.service.forwarding import LeaderRequestForwarder

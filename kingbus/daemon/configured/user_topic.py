@@ -7,9 +7,9 @@ import trio
 from pydantic import ValidationError
 
 from kingbus.admin.api.errors import BadRequestError, ConflictError, UnavailableError
+from kingbus.admin.users.capture_checks import TableListError
 from kingbus.admin.users.changes import UserOperations
 from kingbus.admin.users.models import CreateUser
-from kingbus.admin.users.table_rules import TableListError
 from kingbus.base import log
 from kingbus.base.errors import UnacceptedRiskError
 from kingbus.base.inputs.reasons import describe_invalid_value

@@ -1,30 +1,38 @@
-"""Collects the cluster state that the status web page shows, once per refresh for all connected browsers, including how
-far back in time the binlog files of a channel and of its archive go.
+"""Collects the cluster state that the status web page shows, once per refresh for all connected browsers. That includes
+the large headline, the table of connected and disconnected replicas, and how far back in time the binlog files of a
+channel and of its archive go.
+
+The cluster's health verdict stays `OK` while there are only warnings, because scripts rely on that. But a person who
+sees a green OK reads no further, so the headline also reports a recent failover, commits that semi-sync no longer
+protects, and automatic failover that is not ready.
 """
 
 import json
 import time
-from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypedDict, get_args
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Any, Final, NotRequired, TypedDict, get_args
 
 import trio
 
-from kingbus.admin.health.checks.finding import Finding, condense_findings_for_display
+from kingbus.admin.health import replica_states
+from kingbus.admin.health.checks.finding import LISTED_NAMES_MAX, Finding, condense_findings_for_display
 from kingbus.admin.health.next_step import choose_next_step
 from kingbus.admin.health.report import SourceStatus
-from kingbus.admin.health.site import summarize_channels
+from kingbus.admin.health.site import ChannelServersSummary, summarize_channels
 from kingbus.admin.health.status_rows import receiver_status_by_channel
 from kingbus.admin.health.subjects import Subject, SubjectKind
+from kingbus.admin.health.summary import ReplicaDisplayNames
+from kingbus.admin.health.verdict import OK, ClusterHealthVerdict
 from kingbus.admin.http.page import events
-from kingbus.admin.http.page.headline import build_headline
-from kingbus.admin.http.page.replica_rows import add_instance_addresses, build_replica_rows
 from kingbus.admin.service.operations import AdminOperationRegistry
 from kingbus.admin.status.examiner import HealthCheckResult
 from kingbus.admin.status.history import SAMPLE_INTERVAL_SECONDS, ThroughputAndLagSample
+from kingbus.base.api_types import ArchiveData, ClusterReplicaData, ClusterStatusData, InstanceData, SeenReplicaData
 from kingbus.base.gtid_texts import shorten_gtid_sets
 from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.base.problems import Severity
 from kingbus.base.texts import quote_shell_word
+from kingbus.mysql.servers.identity import derive_server_identity
 
 PAGE_REFRESH_SECONDS: Final = 1.0
 REPLICAS_PER_EXTRA_REFRESH_SECOND: Final = 400
@@ -47,6 +55,13 @@ _LIVE_SOURCE_STATUS_FIELDS: Final = (
     "by_position",
 )
 """The fields of the replication status that the status page's data stream (`/live`) sends."""
+
+HEADLINE_FAILED_OVER: Final = "FAILED OVER"
+HEADLINE_AT_RISK: Final = "AT RISK"
+WARNING: Final = "WARNING"
+HEADLINE_SENTENCES_MAX: Final = 3
+
+
 _KEYS_WITH_SENTENCES: Final = (
     "headline",
     "sites",
@@ -191,3 +206,151 @@ class Reach(TypedDict):
 def _describe_reach(files: Sequence[FileRow]) -> Reach | None:
     """Return the oldest of a channel's stored or archived binlog files and their number, or None if there are none."""
     return Reach(oldest=files[0].served_name, since=files[0].first_time or None, files=len(files)) if files else None
+
+
+class Headline(TypedDict):
+    """The headline of the status web page: a large `word` in the colour of `severity`, its explaining `text`, and
+    smaller `notes` below.
+    """
+
+    word: str
+    severity: str
+    text: str
+    notes: list[str]
+
+
+def build_headline(verdict: ClusterHealthVerdict, sites: Sequence[ChannelServersSummary]) -> Headline:
+    """Build the status page's headline. If the cluster's health is not OK, show that. Otherwise show any recent
+    failover, commits that semi-sync no longer protects, unready automatic failover, or unhealthy database server.
+    """
+    failovers = [_prefix_with_channel(site, text) for site in sites if (text := site["recent_failover"])]
+    risks = [_prefix_with_channel(site, text) for site in sites for text in _describe_lost_failover_protection(site)]
+    troubles = [_prefix_with_channel(site, text) for site in sites for text in _describe_servers_with_problems(site)]
+    if verdict.status != OK or not (failovers or risks or troubles):
+        return Headline(
+            word=verdict.status,
+            severity=verdict.status.lower(),
+            text=verdict.reason,
+            notes=[_join_sentences([*failovers, *risks])] if failovers or risks else [],
+        )
+    return Headline(
+        word=HEADLINE_FAILED_OVER if failovers else HEADLINE_AT_RISK if risks else WARNING,
+        severity="warning",
+        text=_join_sentences([*failovers, *risks, *troubles]),
+        notes=[f"The relay is {verdict.status}: {verdict.reason}."],
+    )
+
+
+def _describe_lost_failover_protection(site: ChannelServersSummary) -> Iterator[str]:
+    # Add this sentence only for the severities `warning` and `degraded`. In worse states the headline already says that
+    # commits are blocked or that the cluster has no leader.
+    if site["commits"]["severity"] in {"warning", "degraded"}:
+        yield "Commits are not fully protected against the loss of the source server."
+    if site["successor"]["severity"] != "ok":
+        yield "Automatic failover is not ready."
+
+
+def _describe_servers_with_problems(site: ChannelServersSummary) -> Iterator[str]:
+    troubled = [row for row in site["instances"] if row["severity"] != "ok"]
+    if len(troubled) >= LISTED_NAMES_MAX:
+        yield f"{len(troubled)} of {len(site['instances'])} instances have a problem."
+        return
+    for row in troubled:
+        if row["state"] in {"up", "replicating"}:
+            yield f"{row['address']} has a problem."
+        elif row["state"] == "unknown":
+            yield f"The state of {row['address']} is unknown."
+        else:
+            yield f"{row['address']} is {row['state']}."
+
+
+def _prefix_with_channel(site: ChannelServersSummary, sentence: str) -> str:
+    return f"Channel {site['channel']}: {sentence}" if site["channel"] else sentence
+
+
+def _join_sentences(sentences: Iterable[str]) -> str:
+    told = list(sentences)
+    more = ["There is more below."] if len(told) > HEADLINE_SENTENCES_MAX else []
+    return " ".join([*told[:HEADLINE_SENTENCES_MAX], *more])
+
+
+class Row(TypedDict):
+    """One row of the status page's table of replicas. `state` is `attached` (connected), `lagging`, `away`
+    (disconnected), `cut off` (needs purged binlog files) or `refused`.
+
+    `severity` is that of the replica's worst problem, or empty. `node` is present only while the replica is connected.
+    """
+
+    name: str
+    uuid: str
+    channel: str
+    state: str
+    severity: str
+    seconds_until_cut_off: int | None
+    instance: NotRequired[str]
+    """The replica's own host:port, present only if the cluster tracks this server for failover."""
+    node: NotRequired[str]
+    server_id: NotRequired[int]
+    lag_seconds: NotRequired[float | None]
+    lag_bytes: NotRequired[int | None]
+    tls: NotRequired[str | None]
+    semi_sync: NotRequired[bool]
+    since: str | None
+    """When the replica attached, or when a disconnected replica was last seen."""
+
+
+def build_replica_rows(
+    status: ClusterStatusData, worst: Mapping[str, str], archive: ArchiveData | None
+) -> Iterator[Row]:
+    """Yield a row of the status page for each connected or disconnected replica. `worst` maps each replica, member or
+    source to the severity of its worst problem.
+    """
+    names = ReplicaDisplayNames.from_cluster_status(status)
+
+    def common(replica: ClusterReplicaData | SeenReplicaData, state: str) -> Any:
+        name, left = names.name_of_replica(replica), replica["seconds_until_cut_off"]
+        return {
+            # The status page needs only a few of the replica's fields. Send all of them anyway, because scripts that
+            # read the `/live` stream have always received them.
+            **replica,
+            "name": name,
+            "state": state,
+            "severity": worst.get(str(names.subject_of(replica)), ""),
+            "seconds_until_cut_off": None if left is None else int(left),
+        }
+
+    for each in status["replicas"]:
+        lag = each["lag_seconds"]
+        yield common(each, replica_states.state_of_connected_replica(each)) | {
+            "lag_seconds": None if lag is None else round(lag, 1),
+            "tls": each.get("tls"),
+            "since": each["connect_time"],
+        }
+    for gone in status["away"]:
+        state = replica_states.state_of_disconnected_replica(gone, archive)
+        row = common(gone, state) | {"since": gone["last_seen"]}
+        if gone["is_cut_off"] and state != "cut off":
+            # The replica needs binlog files that were purged, but is not shown as cut off, for example because the
+            # archive serves them. Hide the countdown to the purge, which no longer applies.
+            row["seconds_until_cut_off"] = None
+        yield row
+
+
+def add_instance_addresses(rows: Iterable[Row], instances: Mapping[str, Iterable[InstanceData]]) -> Iterator[Row]:
+    """Add the key `instance` (the server's address) to each replica row that matches a database server tracked for
+    failover.
+
+    The status page's topology diagram uses it to draw that server once, instead of once as a replica and once as a
+    failover candidate.
+    """
+    addresses = {
+        (channel, each["identity"]): each["address"]
+        for channel, recorded in instances.items()
+        for each in recorded
+        if each["identity"]
+    }
+    for row in rows:
+        identities = row["uuid"].lower(), derive_server_identity("", row.get("server_id", 0))
+        found = (addresses.get((row["channel"], each)) for each in identities)
+        address = next(filter(None, found), None)
+        yield {**row, "instance": address} if address else row

@@ -21,7 +21,7 @@ from kingbus.admin.health.checks.finding import (
 from kingbus.admin.health.replica_states import ReplicaState
 from kingbus.admin.health.status_rows import build_replica_table_rows
 from kingbus.admin.health.verdict import derive_cluster_verdict
-from kingbus.admin.http.page.replica_rows import build_replica_rows
+from kingbus.admin.http.page.live import build_replica_rows
 from kingbus.admin.journal import observations
 from kingbus.admin.status import admin_ports
 from kingbus.archive.problems import ArchiveProblem

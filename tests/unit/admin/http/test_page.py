@@ -9,8 +9,7 @@ from kingbus.admin.api.errors import UnavailableError
 from kingbus.admin.common.audit import AuditData
 from kingbus.admin.health.verdict import ClusterHealthVerdict
 from kingbus.admin.http.page import events, live
-from kingbus.admin.http.page.headline import build_headline
-from kingbus.admin.http.page.live import StatusPageDataCache
+from kingbus.admin.http.page.live import StatusPageDataCache, build_headline
 from kingbus.admin.journal.reader import JournalData
 from kingbus.admin.status import examiner
 from kingbus.base.problems import SELF_REMOVAL_AUDIT_TEXT

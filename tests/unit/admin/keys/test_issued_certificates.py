@@ -1,6 +1,6 @@
 """The cluster's record of the client certificates that it has issued."""
 
-from kingbus.admin.keys.client_certificates import CERTIFIED_CLIENT_NAMES_MAX, record_issued_certificate
+from kingbus.admin.keys.rotation import CERTIFIED_CLIENT_NAMES_MAX, record_issued_certificate
 from kingbus.base.pb.command_pb2 import ClusterKey, IssuedCertificates
 
 

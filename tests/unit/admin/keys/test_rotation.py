@@ -13,10 +13,9 @@ from trio.testing import wait_all_tasks_blocked
 
 from kingbus.admin.api.errors import ConflictError, UnavailableError
 from kingbus.admin.common.proposals import NodeLaggingError
-from kingbus.admin.keys.client_certificates import list_client_certificates
 from kingbus.admin.keys.cluster_key import ClusterKeyDistributor
 from kingbus.admin.keys.models import IssueCertificate, RevokeCertificate, RotateAuthority, RotateKey
-from kingbus.admin.keys.rotation import KeyRotationOperations
+from kingbus.admin.keys.rotation import KeyRotationOperations, list_client_certificates
 from kingbus.base.pb.command_pb2 import Command, JoinToken, MemberAttributes, SourceConfig
 from kingbus.base.security.authority import ClusterCertificateAuthority, TrustedAuthorities, is_pinned_ca_or_successor
 from kingbus.base.security.requirement import ConnectionTlsProperties

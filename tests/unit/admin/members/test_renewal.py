@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from kingbus.admin.members.changes import MemberReplacement
 from kingbus.admin.members.models import ReplaceMember
-from kingbus.admin.members.renewal import MemberReplacement
 from kingbus.base.pb.command_pb2 import Command, ServerConfig
 from kingbus.relay.state.command import encode_command
 from tests.support.admin.fakes import Pair
