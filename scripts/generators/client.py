@@ -47,8 +47,8 @@ ROUTES_HEAD = '''\
 from collections.abc import Callable
 from typing import Any
 
-from kingbus.base import api_types
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX, BaseClient, with_channel, with_query
+from kingbus.base import api_types
 
 
 class RouteMethods(BaseClient):

@@ -5,8 +5,8 @@
 from collections.abc import Callable
 from typing import Any
 
-from kingbus.base import api_types
 from kingbus.admin.api.client_base import REPLY_SECONDS_MAX, BaseClient, with_channel, with_query
+from kingbus.base import api_types
 
 
 class RouteMethods(BaseClient):
