@@ -125,10 +125,10 @@ def test_pages_and_headings_that_code_and_configurations_name_exist() -> None:
 
 
 def test_the_paths_in_the_architecture_lead_through_existing_modules() -> None:
-    paths = text("architecture.md").partition("\n## Folders\n")[0]
+    paths = text("architecture.md").partition("\n## On disk\n")[0].replace("`kingbus/", "`")
     names = re.findall(r"`((?:\w+/)+(?:\w+\.py)?)`", paths)
     assert names
-    assert [name for name in names if not (ROOT / "kingbus" / name).exists()] == []
+    assert [name for name in names if not any((place / name).exists() for place in (ROOT / "kingbus", ROOT))] == []
 
 
 def test_the_manual_and_the_install_script_use_the_pinned_versions() -> None:
