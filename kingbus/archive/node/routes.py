@@ -18,7 +18,6 @@ from kingbus.admin.common.operation import WRITE_ROUTE_ERROR_STATUSES, Forwarded
 from kingbus.admin.files.binlog_files import compress_text, decompress_text
 from kingbus.admin.health.status_rows import are_archive_counts_unknown
 from kingbus.archive.errors import ArchiveError
-from kingbus.archive.node.archiver import Archiver
 from kingbus.base.errors import KingbusError
 from kingbus.base.problems import Problem, ProblemCode
 from kingbus.base.texts import format_count_with_noun
@@ -28,6 +27,7 @@ from kingbus.relay.state.gaps import follows_accepted_gap, is_binlog_file_comple
 
 if TYPE_CHECKING:
     from kingbus.archive.files.archived_file import ArchivedFile
+    from kingbus.archive.node.archiver import Archiver
     from kingbus.archive.node.checks import ArchiveVerifier
 
 
