@@ -791,6 +791,7 @@ class RaftDriver:
     async def propose(self, data: bytes, *, settled: ProposalCallback | None = None) -> Proposal:
         """Append `data` to the Raft log as a new entry, and return a `Proposal` on which to await its commit. Unlike
         `propose_without_waiting`, wait while too much data is uncommitted or leadership is being transferred.
+        Raises KingbusError if the proposal is refused.
         """
         if self._proposals:
             await trio.lowlevel.checkpoint()
