@@ -8,7 +8,6 @@ from `admin.health.site`, so a dashboard and `kingbus status` cannot contradict 
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final, Literal
 
 import trio
@@ -24,7 +23,6 @@ from kingbus.admin.status.examiner import ClusterHealthChecker
 from kingbus.base import metrics
 from kingbus.base.problems import ProblemCode, problem_kinds
 from kingbus.cluster.storage.log import RaftLogStore
-from kingbus.daemon.channels import ChannelManager
 from kingbus.daemon.tls.certificates import NodeCertificateManager
 from kingbus.relay.retention.purger import BinlogPurger
 from kingbus.relay.state.promotion import PROMOTION_DONE, get_last_failover_time
@@ -146,37 +144,29 @@ class HealthMetricsExporter:
             self._wanted, self._done = trio.Event(), trio.Event()
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ScrapeTimeGauges:
-    """Computes the metrics that are read from the node's objects at each scrape."""
-
-    store: RaftLogStore
-    admin_operations: AdminOperationRegistry
-    certificates: NodeCertificateManager
-    binlog_purger: BinlogPurger
-    channels: ChannelManager
-
-    def refresh(self) -> None:
-        """Update the gauges from the node's current state."""
-        metrics.RAFT_LOG_SEGMENTS_BYTES.set(self.store.total_record_bytes)
-        metrics.CONFIGURED_RESERVE_DATA_SIZE_BYTES.set(self.store.reserve_bytes)
-        metrics.BUILD_INFO.labels(__version__).set(1)
-        metrics.NODE_IS_READY.set(self.admin_operations.node.is_ready)
-        self.certificates.show()
-        self.binlog_purger.show()
-        metrics.REPLICA_LAG_SECONDS.clear()
-        metrics.SOURCE_LAG_SECONDS.clear()
-        metrics.SOURCE_PROMOTION_TIME.clear()
-        for name, channel in self.channels.channels_by_name().items():
-            choice = channel.relay.state.choice
-            if choice is not None and (failed_over_at := get_last_failover_time(choice)):
-                metrics.SOURCE_PROMOTION_TIME.labels(name, "guard").set(failed_over_at)
-            if choice is not None and (last := choice.promotion).state == PROMOTION_DONE and not last.by_guard:
-                metrics.SOURCE_PROMOTION_TIME.labels(name, "operator").set(last.time)
-            if (behind := channel.receiver.seconds_behind()) is not None:
-                metrics.SOURCE_LAG_SECONDS.labels(name).set(behind)
-            for each in channel.server.replicas():
-                if each.lag_seconds is not None:
-                    replica = each.seen_as or each.uuid or f"server id {each.server_id}"
-                    labels = (name, replica, each.host)
-                    metrics.REPLICA_LAG_SECONDS.labels(*labels).set(each.lag_seconds)
+def refresh_gauges(
+    store: RaftLogStore, operations: AdminOperationRegistry, certificates: NodeCertificateManager, purger: BinlogPurger
+) -> None:
+    """Update the gauges that are read from the node's objects at each scrape."""
+    metrics.RAFT_LOG_SEGMENTS_BYTES.set(store.total_record_bytes)
+    metrics.CONFIGURED_RESERVE_DATA_SIZE_BYTES.set(store.reserve_bytes)
+    metrics.BUILD_INFO.labels(__version__).set(1)
+    metrics.NODE_IS_READY.set(operations.node.is_ready)
+    certificates.show()
+    purger.show()
+    metrics.REPLICA_LAG_SECONDS.clear()
+    metrics.SOURCE_LAG_SECONDS.clear()
+    metrics.SOURCE_PROMOTION_TIME.clear()
+    for name, channel in operations.channels_by_name().items():
+        choice = channel.relay.state.choice
+        if choice is not None and (failed_over_at := get_last_failover_time(choice)):
+            metrics.SOURCE_PROMOTION_TIME.labels(name, "guard").set(failed_over_at)
+        if choice is not None and (last := choice.promotion).state == PROMOTION_DONE and not last.by_guard:
+            metrics.SOURCE_PROMOTION_TIME.labels(name, "operator").set(last.time)
+        if (behind := channel.source.receiver.seconds_behind()) is not None:
+            metrics.SOURCE_LAG_SECONDS.labels(name).set(behind)
+        for each in channel.server.replicas():
+            if each.lag_seconds is not None:
+                replica = each.seen_as or each.uuid or f"server id {each.server_id}"
+                labels = (name, replica, each.host)
+                metrics.REPLICA_LAG_SECONDS.labels(*labels).set(each.lag_seconds)

@@ -110,7 +110,6 @@ class AdminOperationRegistry:
             has_identity=services.wait_for_cluster_identity,
         )
         self.forward = forward = self.forwarding.forward_to_leader
-        self.handle_call = self.forwarding.handle_forwarded_request
         self.node_ended = self.forwarding.node_ended
         self.catch_up = partial(catch_up, node)
 

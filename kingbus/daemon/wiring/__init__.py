@@ -8,7 +8,6 @@ Each module builds one group from the groups above it in this table. Nothing her
 | `retention` | the purger, and what members know about each other's replicas |
 | `security` | the cluster key and all certificates |
 | `files` | what watches the node's files, and applies their changes |
-| `problems` | the list of the problems that all of these report |
-| `control_plane` | the operations, who may use them, the features' additions, the journal and the HTTP endpoints |
+| `control_plane` | the operations and their access, the features' additions, the journal, HTTP, the node's problems |
 | `parts` | all of these in order, the channels, and the steps of the reconcile loop |
 """

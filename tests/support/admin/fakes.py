@@ -818,6 +818,12 @@ class Pair:
                 problems=lambda: self.problems.get(name, ()),
                 measures=lambda: self.measures.get(name),
                 get_storage_encoding=lambda: self.at_rest,
+                get_certificate_states=tuple,
+                get_data_copy_progress=lambda: None,
+                get_replica_login_attempts=tuple,
+                get_disk_write_error=str,
+                get_log_damage=str,
+                get_shared_keys=dict,
             ),
             services=NodeServices(
                 check_joiner_reachable=self._dial_back,
@@ -860,7 +866,7 @@ class Pair:
         operations.collect_operations()
         announcements = KeyAndCertificateAnnouncer(node=node, relays=node)
         listener.operations = operations
-        self.transport.handlers[node.id] = operations.handle_call
+        self.transport.handlers[node.id] = operations.forwarding.handle_forwarded_request
         self.transport.status[node.id] = operations.cluster_status.handle_status_request
         self.transport.reach[node.id] = operations.reach.handle_probe_request
         return Member1(node, receiver, listener, operations, purger, channel, announcements)
