@@ -20,7 +20,6 @@ from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.replicas.attempts import ReplicaAttachAttempt
 from kingbus.relay.replicas.server.binlog_server import BinlogServer
-from kingbus.relay.retention.replica_needs import ReplicaDisconnect
 
 _log = log.get_logger("daemon")
 
@@ -162,11 +161,6 @@ class ChannelManager:
         """Return the address that each channel advertises to replicas, where one is configured."""
         return [address for each in self.list_channels() if (address := each.advertised_address) is not None]
 
-    def replica_uuids_and_hosts(self) -> Iterator[tuple[str, str]]:
-        """Yield the UUID and host of every connected replica."""
-        for channel in self.list_channels():
-            yield from channel.server.connections.iter_replica_hosts()
-
     def replica_certificate_expiries(self) -> Iterator[tuple[int, str]]:
         """Yield the certificate's expiry time and the host of each replica that has a certificate."""
         for channel in self.list_channels():
@@ -176,14 +170,6 @@ class ChannelManager:
         """Yield the recent connection attempts of replicas, on all channels."""
         for channel in self.list_channels():
             yield from channel.server.replica_attach_attempts.list_latest_attempts(trio.current_time())
-
-    def pop_replica_disconnects(self) -> Iterator[tuple[int, ReplicaDisconnect]]:
-        """Yield the channel number and the disconnect details for each replica whose binlog stream has ended since the
-        previous call.
-        """
-        for channel in self.list_channels():
-            for each in channel.server.connections.pop_replica_disconnects():
-                yield channel.number, each
 
     # --- actions --------------------------------------------------------------------------------
 

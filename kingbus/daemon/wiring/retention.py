@@ -70,8 +70,6 @@ class RetentionComponents:
                 absent_replica_wait_seconds=config.retain.replicas_for,
             ),
             proven_time=self.timekeeper.now,
-            hosts=channels.replica_uuids_and_hosts,
-            departures=channels.pop_replica_disconnects,
             doubtful_needs=self.replica_memory.list_doubtful_needs,
             urge_archive=lambda: added.archive.urge(),  # noqa: PLW0108 - the archive joins later
             before_purge=self._tell_archive_of_purge,

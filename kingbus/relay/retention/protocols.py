@@ -1,6 +1,6 @@
 """Defines the interface through which the binlog purging code accesses replication channels."""
 
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Iterable, Sequence
 from typing import Protocol
 
 from kingbus.base.pb.record_pb2 import FileRow
@@ -8,6 +8,7 @@ from kingbus.relay.log.served_rows import ChannelRemovedError
 from kingbus.relay.retention.connectors import AttachedConnector
 from kingbus.relay.retention.gate import ReceiverGate
 from kingbus.relay.retention.readers import Reader
+from kingbus.relay.retention.replica_needs import ReplicaDisconnect
 from kingbus.relay.state.changes import VisibleEnd
 from kingbus.relay.state.relay_state import RelayState
 
@@ -44,6 +45,12 @@ class PurgeableChannel(Protocol):
     def connectors(self) -> Iterable[AttachedConnector]:
         """Return those of the attached replicas that are connectors."""
         ...
+
+    def replica_hosts(self) -> Iterable[tuple[str, str]]:
+        """Return the UUID and host of each connected replica."""
+
+    def pop_replica_disconnects(self) -> Sequence[ReplicaDisconnect]:
+        """Return the replicas whose binlog stream has ended since the previous call."""
 
     def end_dumps_in_purged_files(self) -> None:
         """Disconnect the replicas that are stalled in a binlog file which has been purged."""

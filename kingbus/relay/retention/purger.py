@@ -28,7 +28,7 @@ from kingbus.relay.log.proposals import propose_and_wait_until_applied
 from kingbus.relay.retention.backpressure import Backpressure
 from kingbus.relay.retention.growth import LogGrowthEstimator
 from kingbus.relay.retention.protocols import PurgeableChannel, find_channel_by_number
-from kingbus.relay.retention.replica_needs import ARCHIVER_PSEUDO_REPLICA_NAME, ReplicaDisconnect
+from kingbus.relay.retention.replica_needs import ARCHIVER_PSEUDO_REPLICA_NAME
 from kingbus.relay.retention.replica_tracker import (
     IDLE_MEMBER_POLL_SECONDS,
     MEMBER_RETENTION_POLL_SECONDS,
@@ -120,9 +120,7 @@ class BinlogPurger:
     Raft leader. `run` must be running.
 
     `relay` is the default replication channel's binlog, and `channels` returns all channels, the default first.
-    `others` returns the other nodes' ids, and `clock` the Unix time. `hosts` returns the UUID and host of each replica
-    on this node. `departures` returns the replicas that have disconnected since its last call, with their channel
-    numbers.
+    `others` returns the other nodes' ids, and `clock` the Unix time.
 
     Files are old only by `proven_time`. `doubtful_needs` returns the replicas that are older by `clock` alone, whose
     files are kept too.
@@ -140,9 +138,7 @@ class BinlogPurger:
     policy: RetentionPolicy
     proven_time: Callable[[], float]
     clock: Callable[[], float] = time.time
-    hosts: Callable[[], Iterable[tuple[str, str]]] = tuple
-    departures: Callable[[], Iterable[tuple[int, ReplicaDisconnect]]] = tuple
-    doubtful_needs: Callable[[], Iterable[OldestBinlogNeededByReplica]] = tuple
+    doubtful_needs: Callable[[], Iterable[OldestBinlogNeededByReplica]]
     urge_archive: Callable[[], str] = str
     before_purge: Callable[[int], Awaitable[None]] | None = None
 
@@ -151,8 +147,6 @@ class BinlogPurger:
             transport=self.transport,
             others=self.others,
             channels=self.channels,
-            hosts=self.hosts,
-            departures=self.departures,
             unseen_seconds=self.policy.absent_replica_wait_seconds,
             answered=self._record_member_answer,
             announce=self._announce_allowance,

@@ -79,8 +79,6 @@ class ReplicaTracker:
     transport: Transport
     others: Callable[[], Sequence[int]]
     channels: Callable[[], Iterable[PurgeableChannel]]
-    hosts: Callable[[], Iterable[tuple[str, str]]]
-    departures: Callable[[], Iterable[tuple[int, ReplicaDisconnect]]]
     unseen_seconds: float
     answered: Callable[[int, Mapping[str, Any]], None]
     announce: Callable[[], Mapping[str, Any]] = dict
@@ -246,7 +244,7 @@ class ReplicaTracker:
         from purging.
         """
         self._record_disconnects()
-        hosts = dict(self.hosts())
+        hosts = {uuid: host for each in self.channels() for uuid, host in each.replica_hosts()}
         for each in self.channels():
             connectors = self._record_connector_positions(each)
             for replica, file in each.attached():
@@ -269,12 +267,11 @@ class ReplicaTracker:
         return in_use
 
     def _record_disconnects(self) -> None:
-        in_use: dict[int, set[str]] = {}
-        for number, departure in self.departures():
-            channel = find_channel_by_number(self.channels(), number)
-            if number not in in_use:
-                in_use[number] = _list_names_in_use(channel)
-            self._record_disconnect(channel, departure, in_use[number])
+        for channel in self.channels():
+            if departures := channel.pop_replica_disconnects():
+                in_use = _list_names_in_use(channel)
+                for departure in departures:
+                    self._record_disconnect(channel, departure, in_use)
 
     def _record_disconnect(self, channel: PurgeableChannel, left: ReplicaDisconnect, in_use: set[str]) -> None:
         state = channel.state

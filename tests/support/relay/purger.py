@@ -93,6 +93,12 @@ class GatedChannel:
     def connectors(self) -> list[AttachedConnector]:
         return self.attached_connectors
 
+    def replica_hosts(self) -> list[tuple[str, str]]:
+        return []
+
+    def pop_replica_disconnects(self) -> list[ReplicaDisconnect]:
+        return []
+
     def archive_open_file_now(self) -> None:
         self.is_archive_hurried = True
 
@@ -113,6 +119,9 @@ class DefaultChannel(GatedChannel):
 
     def attached(self) -> list[tuple[str, str]]:
         return self._rig.attached
+
+    def pop_replica_disconnects(self) -> list[ReplicaDisconnect]:
+        return [self._rig.left.pop(0) for _ in self._rig.left.copy()]
 
     def end_dumps_in_purged_files(self) -> None:
         self._rig.overtaken.append(lambda file: self.state.find_file_by_name(file) is not None)
@@ -150,7 +159,6 @@ class Rig:
             policy=policy,
             proven_time=lambda: self.now,
             clock=lambda: self.now,
-            departures=lambda: [(0, self.left.pop(0)) for _ in self.left.copy()],
             doubtful_needs=lambda: self.doubtful,
         )
         self.all = self.files

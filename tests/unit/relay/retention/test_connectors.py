@@ -86,14 +86,18 @@ class Node(DefaultChannel):
             transport=site,
             others=lambda: [] if self.is_cut_off else [at for at, each in enumerate(site.nodes) if each is not self],
             channels=lambda: [self],
-            hosts=self.registry.iter_replica_hosts,
-            departures=lambda: [(0, each) for each in self.registry.pop_replica_disconnects()],
             unseen_seconds=86400,
             answered=lambda *_: None,
         )
 
     def attached(self):
         return self.registry.iter_replica_files()
+
+    def replica_hosts(self):
+        return self.registry.iter_replica_hosts()
+
+    def pop_replica_disconnects(self):
+        return self.registry.pop_replica_disconnects()
 
     def connectors(self):
         return self.registry.iter_connectors()
