@@ -1,6 +1,5 @@
 """The leader's admin operations that configure, start, stop and replace the source of one replication channel."""
 
-import time
 import uuid
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
@@ -194,11 +193,7 @@ class SourceOperations:
         self.newest_file = NewestSourceFile(partial(exchange_newest_file, forward, name))
         files = NewestFileReporter(state=lambda: log.state, receiver=receiver, newest=self.newest_file)
         unreceived = UnreceivedGtidReporter(
-            state=lambda: log.state,
-            receiver=receiver,
-            is_receiving=lambda: receiver.status().status == "running",
-            password_of=self.stored.find_password_for_user,
-            clock=time.time,
+            state=lambda: log.state, receiver=receiver, password_of=self.stored.find_password_for_user
         )
         self.parts += [build(self) for build in parts]
         own = (self, self.command_reports, self.ahead, files, self.stored, self.status, self.logins, unreceived)

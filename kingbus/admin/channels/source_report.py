@@ -3,20 +3,21 @@ has those transactions. This module implements that request.
 """
 
 import contextlib
+import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 import trio
 
 from kingbus.admin.common.operation import ForwardedLeaderOperation
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
-from kingbus.base.pb.command_pb2 import SourceConfig
 from kingbus.base.security.secrets import Secret
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.server_info import SourceInfo
 from kingbus.relay.replicas.dump.source_reports import SourceStateReport
+from kingbus.relay.source.receiver import BinlogReceiver
 from kingbus.relay.state.contents import copy_protobuf_message
 from kingbus.relay.state.relay_state import RelayState
 
@@ -29,31 +30,17 @@ asked the leader waits 20 s.
 """
 
 
-class Receiver(Protocol):
-    """The methods of `BinlogReceiver`, which replicates from the source, that are needed to find out which transactions
-    the source has not delivered yet.
-    """
-
-    @property
-    def last_idle_heartbeat_time(self) -> float | None: ...
-    @property
-    def skipped_binlog_range(self) -> tuple[str, int, int] | None: ...
-    async def query_server_info(self, config: SourceConfig, password: str) -> SourceInfo: ...
-
-
 @dataclass(eq=False, kw_only=True)
 class UnreceivedGtidReporter:
     """Runs on the leader, and tells other nodes which transactions the source has that the relay has not received yet.
     It opens at most one extra connection to the source.
 
-    `password_of` returns the saved password of a source account, and `clock` returns the Unix time.
+    `password_of` returns the saved password of a source account.
     """
 
     state: Callable[[], RelayState]
-    receiver: Receiver
-    is_receiving: Callable[[], bool]
+    receiver: BinlogReceiver
     password_of: Callable[[str], Secret | None]
-    clock: Callable[[], float]
     _lock: trio.Lock = field(default_factory=trio.Lock, init=False)
     _asked_at: float = field(default=float("-inf"), init=False)
     _info: SourceInfo | None = field(default=None, init=False)
@@ -68,8 +55,8 @@ class UnreceivedGtidReporter:
         info = await self._get_source_info_since(trio.current_time())
         quiet_at = self.receiver.last_idle_heartbeat_time
         report: dict[str, Any] = {
-            "is_receiving": self.is_receiving(),
-            "quiet_seconds": None if quiet_at is None else self.clock() - quiet_at,
+            "is_receiving": self.receiver.status().status == "running",
+            "quiet_seconds": None if quiet_at is None else time.time() - quiet_at,
         }
         state = self.state()
         if (skipped := self.receiver.skipped_binlog_range) and state.files:

@@ -33,9 +33,10 @@ from kingbus.admin.common.audit import (
     redact_request_body,
 )
 from kingbus.admin.common.operation import READ_ONLY_HTTP_METHODS, Route
-from kingbus.admin.http.callers import CallerAuthenticator, Logins
+from kingbus.admin.http.callers import CallerAuthenticator
 from kingbus.admin.http.rules import PRIMARY_CHECK_PATH_TEMPLATE, AccessRuleTable, route_template_for_path
 from kingbus.admin.service.anonymity import mark_request_anonymous
+from kingbus.admin.users.logins import AdminApiAccountChecker
 from kingbus.base import metrics
 from kingbus.base.inputs.logins import mask_passwords_in_text
 from kingbus.base.inputs.portable_json import fault_of_body
@@ -225,7 +226,7 @@ class AccessMiddleware:
         access: AccessSettings,
         *,
         rules: AccessRuleTable | None = None,
-        logins: Logins | None = None,
+        logins: AdminApiAccountChecker | None = None,
         audit: AuditLogWriter | None = None,
     ) -> None:
         self._app = app

@@ -18,6 +18,7 @@ from kingbus.admin.api.errors import UnauthorizedError
 from kingbus.admin.common.operation import Route
 from kingbus.admin.common.proposals import NodeLaggingError
 from kingbus.admin.service.anonymity import CLUSTER_NEEDS_AUTH_HINT
+from kingbus.admin.users.logins import AdminApiAccountChecker
 from kingbus.base.errors import KingbusError
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import Authentication
@@ -40,22 +41,6 @@ _REPEATED_LOGIN_DELAY_SECONDS: Final = 0.25
 _log = get_logger("admin")
 
 
-class Logins(Protocol):
-    """The interface for checking the accounts that may log in to the admin API.
-    `users.logins.Logins` implements it.
-    """
-
-    @property
-    def catch_up(self) -> Callable[[], Awaitable[None]]: ...
-    async def require_up_to_date_accounts(self) -> None: ...
-    def has_user_named(self, name: str) -> bool: ...
-    async def authenticate_password(
-        self, name: str, password: str, *, host: str, client: ConnectionTlsProperties
-    ) -> AdminApiCaller | None: ...
-    def certified(self, client: ConnectionTlsProperties, *, host: str) -> AdminApiCaller | None: ...
-    def has_admin_account(self) -> bool: ...
-
-
 class AuthRequirements(Protocol):
     """The interface to this node's authentication settings for the admin API, such as its tokens.
     `AccessSettings` implements it.
@@ -73,7 +58,7 @@ class AuthRequirements(Protocol):
 class CallerAuthenticator:
     """Authenticates the senders of admin API requests by token, password or client certificate."""
 
-    def __init__(self, access: AuthRequirements, logins: Logins | None) -> None:
+    def __init__(self, access: AuthRequirements, logins: AdminApiAccountChecker | None) -> None:
         self._access = access
         self._logins = logins
         self._failed = FailedLoginThrottle()

@@ -41,7 +41,6 @@ from kingbus.relay.log.channel_log import ChannelBinlogReader
 from kingbus.relay.source.choice.records import SourceChoiceStore
 from kingbus.relay.source.monitor.safety import explain_no_automatic_failover, note_unsafe
 from kingbus.relay.source.reach.monitor import SOURCE_LACKS_TRANSACTIONS_REASON, SourceReachabilityMonitor
-from kingbus.relay.source.reach.outages import LeaderlessPeriodTracker
 from kingbus.relay.state.choice import primary_evidence
 from kingbus.relay.state.failover_obstacles import (
     NO_GTIDS_OBSTACLE,
@@ -162,7 +161,6 @@ class GuardOperations:
     records: SourceChoiceStore
     reach: SourceReachabilityMonitor
     instances: DatabaseServerOperations
-    outages: LeaderlessPeriodTracker
     departures: ListenerDepartures
     clock: Callable[[], float]
     _reports: dict[str, tuple[float, GuardReport]] = field(default_factory=dict, init=False)
@@ -193,7 +191,7 @@ class GuardOperations:
         if request.is_leaving:
             del self._reports[request.name]
         else:
-            self._heard_since = self.outages.leading_since()
+            self._heard_since = self.reach.outages.leading_since()
             if request.source:
                 await self._wait_for_source_change()
         reach = await self.reach.now(seconds=SOURCE_PROBE_WAIT_SECONDS)
@@ -225,7 +223,7 @@ class GuardOperations:
             keeps_instances=self.records.is_source_chosen,
             maintenance_until=time_text(choice.maintenance_until) if is_paused else None,
             primary_evidence=primary_evidence(choice, self.relay.state.last_complete_gtid),
-            seconds_since_outage=self.outages.seconds_since_last_outage(),
+            seconds_since_outage=self.reach.outages.seconds_since_last_outage(),
             is_checked_since_outage=self.reach.is_checked_since_outage(),
             keeps_failures=self.records.is_source_chosen,
             failures=failures,
@@ -321,7 +319,7 @@ class GuardOperations:
         record = (self.relay.state.choice or SourceChoice()).promotion
         if not (record.by_guard and record.id == request.promotion and record.state == PROMOTION_BEGUN):
             return
-        if self.outages.demands_repetition(self.clock() - record.time):
+        if self.reach.outages.demands_repetition(self.clock() - record.time):
             raise SourceRefusedError("the relay was down since this promotion began, so the guard must look again")
 
     def are_awaited(self) -> bool:
@@ -330,7 +328,7 @@ class GuardOperations:
         return choice.is_guarded and not self._recent_guard_reports() and bool(self._explain_silence(choice))
 
     def _explain_silence(self, choice: SourceChoice) -> str:
-        since, promotion = self.outages.leading_since(), get_unfinished_promotion(choice)
+        since, promotion = self.reach.outages.leading_since(), get_unfinished_promotion(choice)
         return explain_silence(
             unheard_seconds=None if self._heard_since == since else trio.current_time() - since,
             promoting_seconds=self.clock() - promotion.time if promotion and promotion.by_guard else None,

@@ -52,7 +52,7 @@ def register() -> Feature:
 
 
 def _join(node: Node, add: Additions) -> None:
-    raft, api = node.raft, node.api
+    api = node.api
     table = ProxyTable(list_moves=lambda: list_moves(each.relay.state for each in api.channels_by_name().values()))
     census = ProxyCensus(table)
     primaries = PrimaryReads(
@@ -61,8 +61,7 @@ def _join(node: Node, add: Additions) -> None:
         read_as_leader=lambda name: (
             api.channel(name).source.get_subject(PromotionOperations).read_current_source_address()
         ),
-        leader_id=lambda: raft.leader_id,
-        is_leading=lambda: raft.leadership.is_ready,
+        node=node.raft,
         changed=node.relays.source_changed.next_notification_event,
     )
     watch, replicas = PrimaryWatch(primaries), api.cluster_status.replica_addresses
@@ -117,7 +116,6 @@ class ChannelFailover(ChannelPart):
             instances=self.instances,
             records=records,
             reach=source.reach,
-            outages=source.reach.outages,
             departures=self._departures,
             clock=clock,
         )

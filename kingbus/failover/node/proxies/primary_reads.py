@@ -16,6 +16,7 @@ from kingbus.admin.channels.channel import Channel
 from kingbus.base.errors import KingbusError
 from kingbus.base.inputs.addresses import SOURCE_PORT, Address
 from kingbus.base.tasks import race
+from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.failover.node.proxies.locations import (
     PRIMARY_CHECK_PATH,
     WRITABILITY_UNKNOWN_TEXT,
@@ -103,8 +104,7 @@ class PrimaryReads:
     channel: Callable[[str], Channel]
     forward: Forward
     read_as_leader: Callable[[str], Awaitable[str]]
-    leader_id: Callable[[], int]
-    is_leading: Callable[[], bool]
+    node: RaftDriver
     changed: Callable[[], trio.Event]
     _reads: dict[str, tuple[_SharedRead, _SharedRead]] = field(default_factory=dict, init=False)
 
@@ -170,11 +170,11 @@ class PrimaryReads:
 
     async def _read_verdict(self, channel: str) -> Verdict | None:
         """Ask the leader, but stop waiting for one that has been replaced."""
-        leader_id = self.leader_id()
+        leader_id = self.node.leader_id
 
         async def give_up() -> None:
             with trio.move_on_after(PRIMARY_CHECK_SECONDS_MAX):
-                while self.leader_id() == leader_id:  # noqa: ASYNC110 - most reads end before the first pause does
+                while self.node.leader_id == leader_id:  # noqa: ASYNC110 - most reads end before the first pause does
                     await trio.sleep(_LEADER_POLL_SECONDS)
 
         with suppress(KingbusError):

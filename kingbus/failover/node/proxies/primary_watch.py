@@ -152,7 +152,7 @@ class PrimaryWatch:
                 elif any(each.has_news(verdict) for each in watch.questions):
                     seconds = _QUICK_READ_SECONDS
                 else:
-                    seconds = CALM_READ_SECONDS if self._reads.is_leading() else FOLLOWER_READ_SECONDS
+                    seconds = CALM_READ_SECONDS if self._reads.node.leadership.is_ready else FOLLOWER_READ_SECONDS
                 quick_reads = max(0, quick_reads - 1)
                 watch.pause.deadline = next_aligned_wakeup_time(seconds)
                 with watch.pause:

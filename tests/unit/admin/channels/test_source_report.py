@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any
 
 import trio
@@ -29,9 +30,10 @@ class Leader:
         self.state.source = ReceiverSession(member_id=1, source_uuid="a", source_address="db:1")
         self.asked: list[str] = []
         self.uuid = "a"
-        self.reporter = UnreceivedGtidReporter(
-            state=lambda: self.state, receiver=self, is_receiving=bool, password_of=Secret, clock=float
-        )
+        self.reporter = UnreceivedGtidReporter(state=lambda: self.state, receiver=self, password_of=Secret)
+
+    def status(self) -> SimpleNamespace:
+        return SimpleNamespace(status="stopped")
 
     async def query_server_info(self, config: SourceConfig, _password: str) -> SourceInfo:
         self.asked += config.addresses

@@ -23,8 +23,7 @@ class Node:
             channel=lambda _: channel,
             forward=self._forward,
             read_as_leader=lambda _: self._read_address(),
-            leader_id=lambda: 1,
-            is_leading=lambda: True,
+            node=SimpleNamespace(leader_id=1, leadership=SimpleNamespace(is_ready=True)),
             changed=trio.Event,
         )
         self.watch = PrimaryWatch(reads)
