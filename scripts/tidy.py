@@ -29,6 +29,11 @@ PURE = (
     *(f"relay.{name}" for name in ("state", "filtering", "source.choice.ranking")),
     "admin.health",
     "archive.problems",
+    "archive.node.backup_needs",
+    *(
+        f"recover.{name}"
+        for name in ("search.history", "search.phrases", "mistakes.programs", "mistakes.schema_changes")
+    ),
     "failover.problems",
     *(f"failover.{name}" for name in ("fitness", "likeness", "guard.reasons", "guard.rule")),
 )

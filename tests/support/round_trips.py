@@ -6,15 +6,15 @@ from collections.abc import Iterator, Sequence
 
 from kingbus.mysql.binlog.event_types import MYSQL_ROW_EVENT_TYPES, EventType
 from kingbus.mysql.rows.definitions import fetch_column_definitions
-from kingbus.mysql.rows.exact_rows import EventRowImages, SqlLiteralRowImage, TableRowLiteralDecoder
 from kingbus.mysql.rows.layout import COMPRESSED_ROW_EVENT_TYPES
-from kingbus.mysql.rows.sessions import (
+from kingbus.mysql.rows.table_maps import decode_table_map
+from kingbus.recover.mistakes.values.exact_rows import EventRowImages, SqlLiteralRowImage, TableRowLiteralDecoder
+from kingbus.recover.mistakes.values.sessions import (
     SESSION_SETUP_STATEMENTS,
     SET_NON_STRICT_MODE_SQL,
     SET_STRICT_MODE_SQL,
     needs_non_strict_mode,
 )
-from kingbus.mysql.rows.table_maps import decode_table_map
 from tests.support.installations import MARIADB
 from tests.support.servers import MySQLServer
 

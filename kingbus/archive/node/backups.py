@@ -14,6 +14,7 @@ from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundErr
 from kingbus.admin.api.schema import GTID_SET_CHARACTERS_MAX, Body, Data, time_text
 from kingbus.admin.common.operation import LeaderRoute, LostReplyRetryRule, Route
 from kingbus.admin.common.proposals import propose
+from kingbus.archive.node.backup_needs import build_needed_gtids_lister
 from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import BackupNote, Command
@@ -23,7 +24,6 @@ from kingbus.mysql.binlog.mariadb_gtid import is_mariadb_domain_server_key
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
-from kingbus.relay.state.backup_needs import build_needed_gtids_lister
 from kingbus.relay.state.backups import BACKUP_NAME_PATTERN, RegisteredBackup, describe_exceeded_backup_limit
 
 if TYPE_CHECKING:

@@ -27,6 +27,7 @@ from kingbus.archive.errors import ArchiveEncryptionKeyError, ArchiveError, Arch
 from kingbus.archive.files.archived_file import BINLOG_FILES_OBJECT_KEY_PREFIX, ArchivedFile
 from kingbus.archive.files.backup_lists import PLACEHOLDER_BACKUP_NAME
 from kingbus.archive.node.archiver import CATALOGUE_REFRESH_SECONDS, Archiver
+from kingbus.archive.node.backup_needs import build_needed_gtids_lister
 from kingbus.archive.node.keep_policy import RetentionLimits, select_files_to_delete, stored_bytes
 from kingbus.archive.node.sharing import pack_ordinals, unpack_ordinals
 from kingbus.archive.store import Store
@@ -34,7 +35,6 @@ from kingbus.base.files import replace_file_atomically
 from kingbus.base.log import get_logger
 from kingbus.cluster.node.machine import ThreadRunner
 from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.relay.state.backup_needs import build_needed_gtids_lister
 from kingbus.relay.state.backups import RegisteredBackup
 from kingbus.relay.state.retention import estimate_file_receive_times
 

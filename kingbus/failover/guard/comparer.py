@@ -18,8 +18,8 @@ from kingbus.base.errors import KingbusError
 from kingbus.failover.app_accounts.survey import find_certain_gaps
 from kingbus.failover.likeness import CandidateComparison
 from kingbus.failover.review.runner import FormerSource, Review, SourceReview
+from kingbus.failover.shared.handover import describe_obstacles, plan_handover
 from kingbus.mysql.servers.behaviour.differences import describe_differences, describe_remedy, find_differences
-from kingbus.mysql.servers.behaviour.handover import describe_obstacles, plan_handover
 from kingbus.mysql.servers.behaviour.reading import read_behaviour
 from kingbus.mysql.servers.errors import ServerRefusedError
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount

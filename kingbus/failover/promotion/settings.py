@@ -14,6 +14,7 @@ from kingbus.failover.fitness import channel_connects_to
 from kingbus.failover.promotion.observations import PromotionObservations
 from kingbus.failover.review.runner import choose_handed_values, fetch_review_record
 from kingbus.failover.shared import events, statements
+from kingbus.failover.shared.handover import describe_obstacles, list_lapsed, plan_handover
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.failover.shared.observations import EventSchedulerState, PromotionError, PromotionRecord
 from kingbus.failover.shared.old_source import LOGIN_TIMEOUT_SECONDS, OldSourceController, kill_sessions_of_applications
@@ -24,7 +25,6 @@ from kingbus.mysql.servers.behaviour.differences import (
     format_option_lines,
     hide_secrets,
 )
-from kingbus.mysql.servers.behaviour.handover import describe_obstacles, list_lapsed, plan_handover
 from kingbus.mysql.servers.behaviour.reading import Behaviour, read_values
 from kingbus.mysql.servers.errors import ServerRefusedError
 from kingbus.mysql.servers.facts import DatabaseServerFacts

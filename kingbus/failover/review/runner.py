@@ -14,9 +14,9 @@ from kingbus.base.api_types import LeftoverData, ReviewData, StoreReview
 from kingbus.base.errors import KingbusError
 from kingbus.failover.app_accounts.survey import find_certain_gaps
 from kingbus.failover.shared import events
+from kingbus.failover.shared.handover import list_lapsed, update_values
 from kingbus.failover.shared.member import ClusterConnection
 from kingbus.mysql.servers.behaviour.differences import describe_remedy, find_differences, hide_secrets
-from kingbus.mysql.servers.behaviour.handover import list_lapsed, update_values
 from kingbus.mysql.servers.behaviour.reading import Behaviour, read_behaviour
 from kingbus.mysql.servers.read_facts import look
 from kingbus.mysql.servers.server import AdminServerConnection, OperatorAccount

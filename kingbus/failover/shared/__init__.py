@@ -8,6 +8,7 @@
 | `channels`, `upstreams` | find the replication channels that deliver the source's transactions |
 | `contents` | waits for a replica, and finds tables that a copy lacks |
 | `relay_accounts` | finds the relay's accounts at a server, and gives them the reserved connection |
+| `handover` | chooses the values of global variables that a promotion gives to the candidate |
 | `unlogged` | changes accounts without writing to the binlog |
 | `package_upgrade` | recognizes a run of `mariadb-upgrade` |
 | `member`, `loop` | the member that a procedure asks; waits with a time limit |

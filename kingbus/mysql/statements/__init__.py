@@ -5,7 +5,6 @@
 | `reader` | the tokens of a statement, by its character set and `sql_mode` |
 | `parser` | the grammar, as far as it tells verb, object, tables and effect |
 | `statement` | `Statement`, by which every caller decides |
-| `history` | `TableHistory`: follows tables through renames and online schema changes |
 | `table_history` | what happened to one table and its columns between two points |
 | `alterations` | what the clauses of an ALTER TABLE do to columns and rows |
 | `additions` | the DDL whose order against other writes does not matter |
@@ -17,9 +16,5 @@
 | `bookkeeping` | the changes that servers and tools log as statements in any format |
 | `summary` | what a whole transaction changes, and whether that is only a provider's bookkeeping |
 | `table_definitions` | the tables that a definition refers to |
-| `programs` | whether a trigger's body may write |
 | `query_events` | QUERY events, taken apart and put together |
-| `phrases` | compares typed text with statements, for `binlog find --statement` |
-
-`schema_changes` lists the tables and columns that a statement creates or changes.
 """

@@ -28,19 +28,8 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.mysql.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.mysql.rows.definitions import ColumnDefinition
-from kingbus.mysql.rows.exact_rows import split_raw_row_values
 from kingbus.mysql.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
 from kingbus.mysql.rows.table_maps import decode_table_map
-from kingbus.mysql.statements.schema_changes import (
-    ADDED,
-    CONVERTED,
-    CREATED,
-    REDEFINED,
-    REMOVED,
-    SchemaChange,
-    is_helper_table,
-    list_schema_changes,
-)
 from kingbus.mysql.statements.statement import (
     CHANGE_KIND_DELETE,
     CHANGE_KIND_UPDATE,
@@ -54,7 +43,18 @@ from kingbus.recover.mistakes.log.found import BinlogSearchResult, is_logged_aft
 from kingbus.recover.mistakes.log.later_log import UNDO_MARKER_SAVEPOINT_NAME
 from kingbus.recover.mistakes.log.timeline import DdlTimeline, LoggedDdl
 from kingbus.recover.mistakes.log.transactions import TransactionReader
+from kingbus.recover.mistakes.schema_changes import (
+    ADDED,
+    CONVERTED,
+    CREATED,
+    REDEFINED,
+    REMOVED,
+    SchemaChange,
+    is_helper_table,
+    list_schema_changes,
+)
 from kingbus.recover.mistakes.table_structures import TableStructure
+from kingbus.recover.mistakes.values.exact_rows import split_raw_row_values
 from kingbus.recover.search.descriptions import STATEMENT_TEXT_EVENT_TYPES, read_annotated_statement
 
 ACCEPT_DEPENDENT_CLI_FLAG: Final = "--accept-dependent"

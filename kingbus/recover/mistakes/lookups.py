@@ -16,12 +16,12 @@ from hashlib import sha224
 from typing import Any, Final, NamedTuple
 
 from kingbus.base.texts import escape_and_truncate, quote_sql_identifier
-from kingbus.mysql.rows.exact_rows import UNLOGGED_COLUMN_LITERAL, SqlLiteralRowImage
-from kingbus.mysql.rows.literals import ExactlyComparableColumn
-from kingbus.mysql.rows.sessions import NULL
 from kingbus.mysql.servers.foreign_keys import ForeignKey
 from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.recover.mistakes.table_structures import TableStructure
+from kingbus.recover.mistakes.values.exact_rows import UNLOGGED_COLUMN_LITERAL, SqlLiteralRowImage
+from kingbus.recover.mistakes.values.literals import ExactlyComparableColumn
+from kingbus.recover.mistakes.values.sessions import NULL
 
 _LOOKUP_QUERY_CHARS: Final = 500_000
 

@@ -10,10 +10,10 @@ from kingbus.base.texts import quote_sql_identifier
 from kingbus.mysql.rows.definitions import ColumnDefinition, QueryFunction, fetch_column_definitions
 from kingbus.mysql.servers.foreign_keys import ForeignKey, read_foreign_keys
 from kingbus.mysql.servers.privileges import Grants
-from kingbus.mysql.statements.programs import find_tables_in_program_writes, may_program_body_change_rows
 from kingbus.mysql.statements.statement import CHANGE_KINDS, QualifiedTableName
 from kingbus.mysql.statements.summary import is_provider_table
 from kingbus.recover.mistakes.errors import UndoRefusedError
+from kingbus.recover.mistakes.programs import find_tables_in_program_writes, may_program_body_change_rows
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from kingbus.mysql.rows.layout import get_value_and_prefix_sizes
-from kingbus.mysql.rows.row_counts import RawValuesByColumn, RowImageHashes, RowImageLayout, TableRowCounter
 from kingbus.mysql.statements.alterations import ColumnChange, DdlTableEffects
+from kingbus.recover.search.row_counts import RawValuesByColumn, RowImageHashes, RowImageLayout, TableRowCounter
 
 _COLUMN_ORDERS_MAX: Final = 20_000
 _WIDENABLE_TYPE_GROUPS: Final = ({1, 2, 3, 8, 9, 254}, {4, 5}, {7, 10, 12, 17, 18}, {11, 19})

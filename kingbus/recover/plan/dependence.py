@@ -18,9 +18,7 @@ from kingbus.mysql.binlog.errors import MalformedEventError
 from kingbus.mysql.binlog.event_types import EventType
 from kingbus.mysql.binlog.events import table_id
 from kingbus.mysql.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
-from kingbus.mysql.rows.row_counts import TableRowCounter
 from kingbus.mysql.statements.alterations import DdlTableEffects, analyze_ddl_effects
-from kingbus.mysql.statements.history import TableHistory
 from kingbus.mysql.statements.parser import StatementEffect
 from kingbus.mysql.statements.reach import find_referenced_objects
 from kingbus.mysql.statements.statement import (
@@ -37,6 +35,8 @@ from kingbus.mysql.statements.statement import (
 )
 from kingbus.recover.plan.changed_rows import DecodedRowEvent, DivergedRowTracker, RowTrackingMemoryBudget
 from kingbus.recover.search.descriptions import STATEMENT_TEXT_EVENT_TYPES, TableMapCache, read_annotated_statement
+from kingbus.recover.search.history import TableHistory
+from kingbus.recover.search.row_counts import TableRowCounter
 
 ROWS_MAX: Final = 1_000_000
 """The maximum number of rows changed by skipped transactions that a recovery plan tracks individually, which takes

@@ -24,7 +24,6 @@ from kingbus.base.pb.record_pb2 import FileRow
 from kingbus.mysql.binlog.checksum import CRC_BYTES
 from kingbus.mysql.binlog.errors import MalformedEventError
 from kingbus.mysql.binlog.gtid import GtidSet, format_gtid
-from kingbus.mysql.statements.history import TableHistory
 from kingbus.mysql.statements.parser import VIEW_AND_STORED_PROGRAM_KINDS
 from kingbus.mysql.statements.query_events import QueryEvent
 from kingbus.mysql.statements.statement import (
@@ -37,6 +36,7 @@ from kingbus.mysql.statements.statement import (
 from kingbus.recover.plan.dependents import scan_binlog_from_gtids
 from kingbus.recover.plan.roll_forward import SKIPPED_GTIDS_LISTED_MAX, find_missing_gtids
 from kingbus.recover.search.criteria import SearchCriteria
+from kingbus.recover.search.history import TableHistory
 from kingbus.recover.search.prefilter import CandidateEventFinder
 from kingbus.recover.search.renames import RENAME_CREATE_DROP_KEYWORDS, RENAME_SQL_KEYWORDS
 from kingbus.recover.search.scanner import iter_event_data

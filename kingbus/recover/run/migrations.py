@@ -21,13 +21,10 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.mysql.binlog.mariadb_gtid import MARIADB
 from kingbus.mysql.rows.definitions import ColumnDefinition
-from kingbus.mysql.rows.exact_rows import split_raw_row_values
 from kingbus.mysql.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
-from kingbus.mysql.rows.sessions import NULL
 from kingbus.mysql.rows.table_maps import decode_table_map
 from kingbus.mysql.servers.foreign_keys import ForeignKey, follow_cascades
 from kingbus.mysql.statements.alterations import analyze_ddl_effects
-from kingbus.mysql.statements.history import TableHistory
 from kingbus.mysql.statements.statement import (
     CHANGE_KIND_DDL,
     CHANGE_KIND_DELETE,
@@ -45,10 +42,13 @@ from kingbus.recover.mistakes.log.found import BinlogSearchResult, is_in_gtid_se
 from kingbus.recover.mistakes.log.timeline import DdlTimeline, LoggedDdl
 from kingbus.recover.mistakes.log.transactions import TransactionReader
 from kingbus.recover.mistakes.selection import TransactionSelection
+from kingbus.recover.mistakes.values.exact_rows import split_raw_row_values
+from kingbus.recover.mistakes.values.sessions import NULL
 from kingbus.recover.plan.dependence import INDIRECT_STATEMENT_KIND
 from kingbus.recover.plan.roll_forward import find_missing_gtids
 from kingbus.recover.run.planning import gtids_lost_in_source_change
 from kingbus.recover.run.target import RestoredServer
+from kingbus.recover.search.history import TableHistory
 
 _NAME: Final = r'(`[^`]+`|"[^"]+"|[\w$]+)'
 _FOREIGN_KEY_PATTERN: Final = re.compile(

@@ -19,12 +19,6 @@ from kingbus.base.texts import escape_and_truncate
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.rows.definitions import ColumnDefinition
 from kingbus.mysql.rows.errors import NotReproducibleInSqlError
-from kingbus.mysql.rows.exact_rows import (
-    UNLOGGED_COLUMN_LITERAL,
-    EventRowImages,
-    SqlLiteralRowImage,
-    TableRowLiteralDecoder,
-)
 from kingbus.mysql.servers.foreign_keys import ForeignKey
 from kingbus.mysql.statements.parser import StatementEffect
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, ParsedBinlogStatement, QualifiedTableName
@@ -45,6 +39,12 @@ from kingbus.recover.mistakes.lookups import (
 )
 from kingbus.recover.mistakes.selection import TransactionSelection
 from kingbus.recover.mistakes.table_structures import TableStructure
+from kingbus.recover.mistakes.values.exact_rows import (
+    UNLOGGED_COLUMN_LITERAL,
+    EventRowImages,
+    SqlLiteralRowImage,
+    TableRowLiteralDecoder,
+)
 from kingbus.recover.run.checks import format_first_names
 from kingbus.recover.run.migrations import MigrationFindings
 from kingbus.recover.run.samples import SAMPLED_TRANSACTIONS_MAX

@@ -20,7 +20,6 @@ from kingbus.mysql.binlog.gtid import GtidSet, format_gtid_set, iter_gtid_string
 from kingbus.mysql.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.mysql.rows.definitions import ColumnDefinition
 from kingbus.mysql.rows.errors import NotReproducibleInSqlError
-from kingbus.mysql.rows.exact_rows import UNLOGGED_COLUMN_LITERAL, SqlLiteralRowImage
 from kingbus.mysql.statements.parser import StatementEffect
 from kingbus.mysql.statements.statement import ParsedBinlogStatement, QualifiedTableName
 from kingbus.recover.mistakes.history import StoredBinlogApiClient
@@ -35,6 +34,7 @@ from kingbus.recover.mistakes.lookups import (
     shorten_literal_for_comparison,
 )
 from kingbus.recover.mistakes.table_structures import TableStructure
+from kingbus.recover.mistakes.values.exact_rows import UNLOGGED_COLUMN_LITERAL, SqlLiteralRowImage
 from kingbus.recover.plan.roll_forward import find_missing_gtids, parse_single_gtid
 from kingbus.recover.run.checks import GTID_SET_CHARS_MAX, reset_binlog_and_gtids_statements
 from kingbus.recover.run.target import RestoredServer

@@ -21,8 +21,6 @@ from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.binlog.header import EVENT_TYPE_OFFSET, is_marked_ignorable
 from kingbus.mysql.binlog.mariadb_gtid import MYSQL, MariadbGtidPosition
 from kingbus.mysql.rows.errors import NotReproducibleInSqlError
-from kingbus.mysql.rows.row_counts import TableRowCounter
-from kingbus.mysql.rows.sessions import SESSION_SETUP_STATEMENTS, SET_NON_STRICT_MODE_SQL
 from kingbus.mysql.servers import sighting
 from kingbus.mysql.servers.client import BlockingDatabaseClient, RowByColumnName
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
@@ -45,8 +43,10 @@ from kingbus.mysql.statements.statement import (
 )
 from kingbus.recover.mistakes.errors import UndoRefusedError
 from kingbus.recover.mistakes.table_structures import SchemaReader, TableStructure
+from kingbus.recover.mistakes.values.sessions import SESSION_SETUP_STATEMENTS, SET_NON_STRICT_MODE_SQL
 from kingbus.recover.run import rights
 from kingbus.recover.run.target_status import RestoredServerError, RestoredServerStatus
+from kingbus.recover.search.row_counts import TableRowCounter
 
 LOGIN_SECONDS_MAX: Final = 30.0
 STATEMENT_SECONDS_MAX: Final = 600.0

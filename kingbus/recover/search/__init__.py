@@ -4,6 +4,9 @@
 | `question`, `criteria`, `transaction_search` | a search's options, conditions, main loop and XA outcomes |
 | `whole_log`, `file_scan` | reading local and archived binlog files in order |
 | `prefilter`, `scanner`, `descriptions` | finding and describing the matching transactions |
+| `phrases` | comparing typed text with statements, for `binlog find --statement` |
+| `row_counts` | counting the rows in row events |
+| `history` | `TableHistory`: following tables through renames and online schema changes |
 | `renames` | earlier and later names of the searched tables |
 | `connections` | the connection ids of transactions, and source restarts |
 | `commit_times` | computing commit times |

@@ -13,8 +13,6 @@ from kingbus.mysql.binlog.header import EVENT_HEADER_BYTES
 from kingbus.mysql.binlog.payload import EVENT_BYTES_MAX, TransactionPayloadDecompressor
 from kingbus.mysql.binlog.payload import is_event_untruncated as is_whole_inside
 from kingbus.mysql.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
-from kingbus.mysql.rows.row_counts import TableRowCounter
-from kingbus.mysql.statements.phrases import NORMALIZED_STATEMENT_CHARS_MAX, get_cached_search_phrase
 from kingbus.mysql.statements.statement import (
     CHANGE_KIND_DDL,
     QUERY_EVENT_TYPES,
@@ -24,6 +22,8 @@ from kingbus.mysql.statements.statement import (
 )
 from kingbus.recover.search.connections import CONNECTION_ID_NOT_LOGGED, read_connection_id
 from kingbus.recover.search.criteria import SearchCriteria
+from kingbus.recover.search.phrases import NORMALIZED_STATEMENT_CHARS_MAX, get_cached_search_phrase
+from kingbus.recover.search.row_counts import TableRowCounter
 
 CACHED_TABLE_MAPS_MAX: Final = 4096
 """The maximum number of decoded TABLE_MAP events that a binlog search keeps in its cache."""

@@ -14,7 +14,6 @@ from kingbus.mysql.binlog.event_types import EventType
 from kingbus.mysql.binlog.packet_layout import PACKET_EVENT_OFFSET
 from kingbus.mysql.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.mysql.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
-from kingbus.mysql.statements.phrases import get_cached_search_phrase
 from kingbus.mysql.statements.statement import (
     ALL_TABLES,
     CHANGE_KIND_DDL,
@@ -25,6 +24,7 @@ from kingbus.mysql.statements.statement import (
 )
 from kingbus.recover.search.commit_times import BoolArray
 from kingbus.recover.search.criteria import SearchCriteria
+from kingbus.recover.search.phrases import get_cached_search_phrase
 from kingbus.relay.log.contents import (
     ANNOTATION_EVENT_MASK,
     COMPRESSED_EVENT_MASK,

@@ -18,7 +18,6 @@ from kingbus.base.errors import KingbusError
 from kingbus.mysql.binlog.checksum import CRC_BYTES
 from kingbus.mysql.binlog.errors import MalformedEventError
 from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.mysql.statements.history import TableHistory
 from kingbus.mysql.statements.statement import (
     CHANGE_KIND_DDL,
     ParsedBinlogStatement,
@@ -26,6 +25,7 @@ from kingbus.mysql.statements.statement import (
     parse_query_event,
 )
 from kingbus.recover.search.criteria import SearchCriteria
+from kingbus.recover.search.history import TableHistory
 from kingbus.recover.search.prefilter import (
     CandidateEventFinder,
     encode_table_names_for_sql_search,

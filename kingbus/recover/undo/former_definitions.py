@@ -12,11 +12,8 @@ from itertools import chain
 from typing import Final
 
 from kingbus.base.errors import KingbusError
-from kingbus.mysql.rows.agreement import UnknownOldColumnDefinition, UnloggedColumnAttribute
 from kingbus.mysql.rows.errors import TableAlteredError
-from kingbus.mysql.rows.sessions import NULL
 from kingbus.mysql.statements.alterations import analyze_ddl_effects
-from kingbus.mysql.statements.schema_changes import REDEFINED, list_schema_changes
 from kingbus.mysql.statements.statement import CHANGE_KIND_UPDATE, QualifiedTableName
 from kingbus.mysql.statements.table_history import trace_column_changes
 from kingbus.recover.mistakes.columns.former_types import BITS_BY_INTEGER_TYPE
@@ -27,7 +24,10 @@ from kingbus.recover.mistakes.log.later_log import LaterChangeCollector
 from kingbus.recover.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.recover.mistakes.log.spools import group_by_table_map
 from kingbus.recover.mistakes.log.timeline import DdlTimeline
+from kingbus.recover.mistakes.schema_changes import REDEFINED, list_schema_changes
 from kingbus.recover.mistakes.table_structures import TableStructure
+from kingbus.recover.mistakes.values.agreement import UnknownOldColumnDefinition, UnloggedColumnAttribute
+from kingbus.recover.mistakes.values.sessions import NULL
 from kingbus.recover.undo.session import Session
 
 _ASCII_INCOMPATIBLE_CHARSETS: Final = frozenset({"ucs2", "utf16", "utf16le", "utf32", "swe7"})

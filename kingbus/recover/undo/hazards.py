@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus.mysql.servers.foreign_keys import ForeignKey
-from kingbus.mysql.statements.programs import find_tables_in_program_writes
 from kingbus.mysql.statements.statement import (
     ALL_TABLES,
     CHANGE_KIND_DELETE,
@@ -20,6 +19,7 @@ from kingbus.recover.mistakes.data_migrations import (
     ACCEPT_INEXACT_OPTION,
     SuspectedMigration,
 )
+from kingbus.recover.mistakes.programs import find_tables_in_program_writes
 from kingbus.recover.mistakes.table_structures import TableStructure
 
 RUN_TRIGGERS_OPTION: Final = "--run-triggers"

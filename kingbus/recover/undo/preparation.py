@@ -14,7 +14,6 @@ from kingbus.base.errors import KingbusError
 from kingbus.base.progress import ProgressBarUpdate, begin_progress_bar_phase
 from kingbus.base.texts import escape_and_truncate, quote_sql_identifier
 from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.mysql.rows.agreement import parse_enum_members
 from kingbus.mysql.rows.definitions import ColumnDefinition
 from kingbus.mysql.rows.errors import NotReproducibleInSqlError
 from kingbus.mysql.rows.table_maps import decode_table_map
@@ -44,6 +43,7 @@ from kingbus.recover.mistakes.log.later_log import LaterChangeCollector
 from kingbus.recover.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.recover.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.recover.mistakes.table_structures import SchemaReader, TableStructure
+from kingbus.recover.mistakes.values.agreement import parse_enum_members
 from kingbus.recover.undo import hazards, rights, triggers
 from kingbus.recover.undo.checks import UndoSafetyChecks
 from kingbus.recover.undo.former_definitions import (

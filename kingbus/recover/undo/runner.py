@@ -17,10 +17,8 @@ from kingbus.base.api_types import AppliedUndo
 from kingbus.base.errors import KingbusError
 from kingbus.base.progress import ProgressBarUpdate, begin_progress_bar_phase
 from kingbus.base.texts import escape_and_truncate
-from kingbus.mysql.rows.sessions import SET_NON_STRICT_MODE_SQL
 from kingbus.mysql.servers.errors import ServerError, ServerRefusedError
 from kingbus.mysql.servers.identity import derive_server_identity
-from kingbus.mysql.statements.programs import find_tables_in_program_writes
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, INSERT
 from kingbus.recover.mistakes.data_migrations import (
     ACCEPT_DEPENDENT_CLI_FLAG,
@@ -32,7 +30,9 @@ from kingbus.recover.mistakes.data_migrations import (
 from kingbus.recover.mistakes.errors import UndoRefusedError
 from kingbus.recover.mistakes.log.later_log import UNDO_MARKER_SAVEPOINT_NAME
 from kingbus.recover.mistakes.log.parent_keys import ParentKeyReuseDetector
+from kingbus.recover.mistakes.programs import find_tables_in_program_writes
 from kingbus.recover.mistakes.table_structures import Trigger
+from kingbus.recover.mistakes.values.sessions import SET_NON_STRICT_MODE_SQL
 from kingbus.recover.undo import triggers
 from kingbus.recover.undo.hazards import RUN_TRIGGERS_OPTION
 from kingbus.recover.undo.plans import UndoOptions

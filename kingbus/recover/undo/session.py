@@ -14,18 +14,18 @@ from typing import Any, Final
 from kingbus.base.inputs.addresses import Address
 from kingbus.base.security.secrets import Secret
 from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.mysql.rows.sessions import (
-    SESSION_SETUP_STATEMENTS,
-    SET_NON_STRICT_MODE_SQL,
-    SET_STRICT_MODE_SQL,
-    needs_non_strict_mode,
-)
 from kingbus.mysql.servers.client import BlockingDatabaseClient
 from kingbus.mysql.servers.errors import ServerError
 from kingbus.mysql.servers.login_policy import PERMISSIVE_LOGIN_POLICY, LoginPolicy
 from kingbus.mysql.servers.privileges import Grants, PrivilegeRequirements
 from kingbus.mysql.statements.statement import QualifiedTableName
 from kingbus.recover.mistakes.table_structures import SchemaReader
+from kingbus.recover.mistakes.values.sessions import (
+    SESSION_SETUP_STATEMENTS,
+    SET_NON_STRICT_MODE_SQL,
+    SET_STRICT_MODE_SQL,
+    needs_non_strict_mode,
+)
 from kingbus.recover.undo import rights
 
 DUPLICATE_KEY_ERROR_CODES: Final = frozenset((1022, 1062, 1586))

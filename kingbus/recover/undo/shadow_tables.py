@@ -18,7 +18,6 @@ from kingbus.base.texts import quote_sql_identifier
 from kingbus.mysql.binlog.header import EVENT_TYPE_OFFSET
 from kingbus.mysql.rows.definitions import QueryFunction
 from kingbus.mysql.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
-from kingbus.mysql.statements.history import is_shadow_table_name
 from kingbus.mysql.statements.statement import (
     CHANGE_KIND_DELETE,
     CHANGE_KIND_UPDATE,
@@ -30,6 +29,7 @@ from kingbus.recover.mistakes.errors import UndoRefusedError
 from kingbus.recover.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.recover.mistakes.lookups import values_identical_sql
 from kingbus.recover.mistakes.table_structures import SchemaReader, TableStructure
+from kingbus.recover.search.history import is_shadow_table_name
 from kingbus.recover.undo import triggers
 from kingbus.recover.undo.plans import UndoPlan
 from kingbus.recover.undo.table_work import TableUndo

@@ -17,7 +17,6 @@ from typing import Final
 # ruff: noqa: S608 - the names are quoted
 from kingbus.base.texts import quote_sql_identifier
 from kingbus.mysql.binlog.gtid import GtidSet
-from kingbus.mysql.rows.sessions import NULL
 from kingbus.mysql.servers.errors import ServerRefusedError
 from kingbus.mysql.statements.statement import INSERT, QualifiedTableName
 from kingbus.mysql.statements.table_history import (
@@ -34,6 +33,7 @@ from kingbus.recover.mistakes.log.found import BinlogSearchResult, is_logged_aft
 from kingbus.recover.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.recover.mistakes.log.transactions import TransactionReader
 from kingbus.recover.mistakes.table_structures import SchemaReader, TableStructure
+from kingbus.recover.mistakes.values.sessions import NULL
 from kingbus.recover.undo.session import Session
 
 _COPY_TRANSACTIONS_MAX: Final = 50_000

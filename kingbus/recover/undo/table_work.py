@@ -5,12 +5,12 @@ from decimal import Decimal
 from typing import Any, Final
 
 from kingbus.base.texts import quote_sql_identifier
-from kingbus.mysql.rows.sessions import SET_NON_STRICT_MODE_SQL, SET_STRICT_MODE_SQL
 from kingbus.mysql.servers.errors import ServerError
 from kingbus.mysql.servers.foreign_keys import ForeignKey
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, INSERT
 from kingbus.recover.mistakes.errors import UndoRefusedError
 from kingbus.recover.mistakes.log.logged_tables import TableChangeDecoder
+from kingbus.recover.mistakes.values.sessions import SET_NON_STRICT_MODE_SQL, SET_STRICT_MODE_SQL
 from kingbus.recover.undo import triggers
 from kingbus.recover.undo.hazards import find_on_update_cascade_keys
 from kingbus.recover.undo.reports import TableUndoReport

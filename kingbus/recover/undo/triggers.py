@@ -15,9 +15,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from kingbus.mysql.servers.foreign_keys import ForeignKey
-from kingbus.mysql.statements.programs import find_tables_in_program_writes
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, INSERT, QualifiedTableName
 from kingbus.recover.mistakes.log.mistakes import UnwantedTableChanges
+from kingbus.recover.mistakes.programs import find_tables_in_program_writes
 from kingbus.recover.mistakes.table_structures import TableStructure, Trigger
 
 _OPPOSITE_CHANGE_KINDS: Final = {

@@ -29,5 +29,5 @@
 | `records`, `start_lists`, `packed_sets` | the state as stored: checkpoints and starts of files |
 | `old_records` | what stored records of earlier releases say only in words |
 | `last_lines` | the newest lines of the audit log and the journal |
-| `backups`, `backup_needs` | registered backups, and what they need |
+| `backups` | registered backups |
 """

@@ -7,7 +7,7 @@ import pytest
 from kingbus.mysql.binlog.errors import MalformedEventError
 from kingbus.mysql.binlog.event_types import MYSQL_ROW_EVENT_TYPES, EventType
 from kingbus.mysql.rows.errors import NotReproducibleInSqlError, TableAlteredError
-from kingbus.mysql.rows.exact_rows import UNLOGGED_COLUMN_LITERAL
+from kingbus.recover.mistakes.values.exact_rows import UNLOGGED_COLUMN_LITERAL
 from tests.support import round_trips, servers
 from tests.support.installations import MARIADB, MYSQL_9, MYSQL_57, MYSQL_80, Installation
 from tests.support.round_trips import Trips

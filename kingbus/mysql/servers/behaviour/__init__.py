@@ -2,6 +2,5 @@
 
 `table` lists the global variables that change stored data or who may log in. `reading` reads them, with the time zone,
 TLS, the authorities behind a server's certificate and the authentication plugins.
-`differences` compares two readings, and words the warning and its remedy. `handover` chooses the values that a
-promotion gives to the candidate.
+`differences` compares two readings, and words the warning and its remedy.
 """

@@ -15,16 +15,16 @@ from typing import Final
 from pymysqlreplication.constants import FIELD_TYPE
 
 from kingbus.mysql.binlog import charsets
-from kingbus.mysql.rows.agreement import (
+from kingbus.mysql.rows.definitions import ColumnDefinition
+from kingbus.mysql.rows.table_maps import VARCHAR_COMPRESSED_COLUMN_TYPE, TableMapColumn
+from kingbus.mysql.statements.column_specs import ColumnSpec
+from kingbus.recover.mistakes.values.agreement import (
     BINLOG_TYPES_BY_SQL_TYPE,
     FIXED_BINARY_TYPE_SIZES,
     LENGTH_PREFIX_BYTES_BY_BLOB_TYPE,
     parse_enum_members,
 )
-from kingbus.mysql.rows.definitions import ColumnDefinition
-from kingbus.mysql.rows.sessions import NULL
-from kingbus.mysql.rows.table_maps import VARCHAR_COMPRESSED_COLUMN_TYPE, TableMapColumn
-from kingbus.mysql.statements.column_specs import ColumnSpec
+from kingbus.recover.mistakes.values.sessions import NULL
 
 INTEGER_COLUMN_TYPES: Final = ("tinyint", "smallint", "mediumint", "int", "bigint")
 BITS_BY_INTEGER_TYPE: Final = dict(zip(INTEGER_COLUMN_TYPES, (8, 16, 24, 32, 64), strict=True))

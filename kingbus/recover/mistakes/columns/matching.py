@@ -13,15 +13,6 @@ from dataclasses import dataclass, replace
 from itertools import pairwise, product
 from typing import Final, TypeAlias
 
-from kingbus.mysql.rows.agreement import (
-    BINLOG_TYPES_BY_SQL_TYPE,
-    OldToCurrentColumnMap,
-    UnknownOldColumnDefinition,
-    UnloggedColumnAttribute,
-    check_table_map_matches,
-    describe_column_difference,
-    has_compatible_enum_members,
-)
 from kingbus.mysql.rows.definitions import ColumnDefinition
 from kingbus.mysql.rows.errors import TableAlteredError
 from kingbus.mysql.rows.table_maps import DecodedTableMap, TableMapColumn
@@ -43,6 +34,15 @@ from kingbus.recover.mistakes.columns.former_types import (
     is_wider_integer,
     keeps_enum_member_numbers,
     make_old_to_new_literal_converter,
+)
+from kingbus.recover.mistakes.values.agreement import (
+    BINLOG_TYPES_BY_SQL_TYPE,
+    OldToCurrentColumnMap,
+    UnknownOldColumnDefinition,
+    UnloggedColumnAttribute,
+    check_table_map_matches,
+    describe_column_difference,
+    has_compatible_enum_members,
 )
 
 _IF_EXISTS_CLAUSES_MAX: Final = 8

@@ -14,7 +14,7 @@ from functools import partial
 from itertools import groupby, zip_longest
 from typing import Final, NamedTuple
 
-from kingbus.mysql.rows.exact_rows import EventRowImages, SqlLiteralRowImage
+from kingbus.recover.mistakes.values.exact_rows import EventRowImages, SqlLiteralRowImage
 
 RowImagePair = tuple[SqlLiteralRowImage, SqlLiteralRowImage]
 """The images of a row before and after one change. An image is empty if the row does not exist."""

@@ -20,9 +20,6 @@ from typing import Final
 
 from kingbus.mysql.rows.definitions import QueryFunction
 from kingbus.mysql.rows.errors import NotReproducibleInSqlError
-from kingbus.mysql.rows.exact_rows import SqlLiteralRowImage
-from kingbus.mysql.rows.literals import ExactlyComparableColumn
-from kingbus.mysql.rows.sessions import NULL
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, INSERT, QualifiedTableName
 from kingbus.mysql.statements.table_history import TableDdlHistory, trace_column_changes
 from kingbus.recover.mistakes.columns.former_types import constant_to_row_literal
@@ -49,6 +46,9 @@ from kingbus.recover.mistakes.log.parent_keys import (
 )
 from kingbus.recover.mistakes.log.spools import RowEventGroup, group_by_table_map
 from kingbus.recover.mistakes.table_structures import TableStructure
+from kingbus.recover.mistakes.values.exact_rows import SqlLiteralRowImage
+from kingbus.recover.mistakes.values.literals import ExactlyComparableColumn
+from kingbus.recover.mistakes.values.sessions import NULL
 
 _ROW_LABEL_COLUMNS_MAX: Final = 4
 _UPDATED_AT_NAME_PATTERN: Final = re.compile(r"(?i)(last|date)?_?(updated?|modified|changed)_?(at|on|date|time|ts)?")

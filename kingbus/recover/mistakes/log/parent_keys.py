@@ -20,8 +20,6 @@ from typing import Final, NamedTuple
 from kingbus.base.texts import quote_sql_identifier
 from kingbus.mysql.rows.definitions import ColumnDefinition, QueryFunction
 from kingbus.mysql.rows.errors import NotReproducibleInSqlError, TableAlteredError
-from kingbus.mysql.rows.exact_rows import SqlLiteralRowImage
-from kingbus.mysql.rows.sessions import NULL
 from kingbus.mysql.servers.foreign_keys import ForeignKey
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE
 from kingbus.recover.mistakes.log.changes import (
@@ -33,6 +31,8 @@ from kingbus.recover.mistakes.log.changes import (
 from kingbus.recover.mistakes.log.decoders import RowDecoderCache
 from kingbus.recover.mistakes.log.later_log import LaterChangeCollector
 from kingbus.recover.mistakes.log.spools import RowEventGroup
+from kingbus.recover.mistakes.values.exact_rows import SqlLiteralRowImage
+from kingbus.recover.mistakes.values.sessions import NULL
 
 _KEY_CHANGES_PER_BATCH: Final = 1000
 

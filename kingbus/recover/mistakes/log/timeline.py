@@ -10,7 +10,6 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from kingbus.mysql.binlog.header import EVENT_HEADER_BYTES, EVENT_TYPE_OFFSET, EventHeader
-from kingbus.mysql.statements.history import TableHistory
 from kingbus.mysql.statements.query_events import QueryEvent
 from kingbus.mysql.statements.statement import (
     CHANGE_KIND_DDL,
@@ -22,6 +21,7 @@ from kingbus.mysql.statements.statement import (
 from kingbus.mysql.statements.table_history import TableDdlHistory
 from kingbus.recover.mistakes.log.found import BinlogSearchResult, is_logged_after
 from kingbus.recover.mistakes.log.transactions import TransactionReader
+from kingbus.recover.search.history import TableHistory
 
 
 class LoggedDdl(NamedTuple):

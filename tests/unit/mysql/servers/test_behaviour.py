@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from kingbus.failover.shared.handover import plan_handover
 from kingbus.mysql.servers.behaviour.differences import describe_remedy, find_differences, hide_secrets
-from kingbus.mysql.servers.behaviour.handover import plan_handover
 from kingbus.mysql.servers.behaviour.reading import Behaviour
 from kingbus.mysql.servers.dialect import ReplicationSqlDialect
 

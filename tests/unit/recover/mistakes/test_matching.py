@@ -4,19 +4,19 @@ from dataclasses import replace
 
 import pytest
 
-from kingbus.mysql.rows.agreement import (
+from kingbus.mysql.rows.definitions import ColumnDefinition
+from kingbus.mysql.rows.errors import TableAlteredError
+from kingbus.mysql.rows.table_maps import DecodedTableMap, TableMapColumn
+from kingbus.mysql.statements.statement import QualifiedTableName, parse_statement_text
+from kingbus.recover.mistakes.columns.former_types import definition_from_ddl
+from kingbus.recover.mistakes.columns.matching import map_logged_to_current_columns
+from kingbus.recover.mistakes.values.agreement import (
     BINLOG_TYPES_BY_SQL_TYPE,
     LENGTH_PREFIX_BYTES_BY_BLOB_TYPE,
     OldToCurrentColumnMap,
     UnloggedColumnAttribute,
 )
-from kingbus.mysql.rows.definitions import ColumnDefinition
-from kingbus.mysql.rows.errors import TableAlteredError
-from kingbus.mysql.rows.table_maps import DecodedTableMap, TableMapColumn
-from kingbus.mysql.statements.history import TableHistory
-from kingbus.mysql.statements.statement import QualifiedTableName, parse_statement_text
-from kingbus.recover.mistakes.columns.former_types import definition_from_ddl
-from kingbus.recover.mistakes.columns.matching import map_logged_to_current_columns
+from kingbus.recover.search.history import TableHistory
 from kingbus.recover.undo.former_definitions import value_depends_on_unknown_type
 
 T = QualifiedTableName("shop", "t")

@@ -1,6 +1,6 @@
 """What is taken for harmless must be harmless."""
 
-from kingbus.mysql.statements.programs import find_tables_in_program_writes, may_program_body_change_rows
+from kingbus.recover.mistakes.programs import find_tables_in_program_writes, may_program_body_change_rows
 
 
 def test_trigger_bodies_that_may_write_are_recognized() -> None:

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kingbus.mysql.statements.phrases import SqlSearchPhrase
+from kingbus.recover.search.phrases import SqlSearchPhrase
 from tests.support.changes import run
 from tests.support.recovery.searches import found, new_file
 from tests.support.relay_node import RelayNode

@@ -9,7 +9,7 @@ from kingbus.mysql.binlog.errors import MalformedEventError
 from kingbus.mysql.binlog.event_types import EventType
 from kingbus.mysql.binlog.payload import TransactionPayloadDecompressor
 from kingbus.mysql.binlog.table_map import decompress_mariadb_data
-from kingbus.mysql.rows.row_counts import NUMPY_COUNT_EVENTS_MIN, TableRowCounter
+from kingbus.recover.search.row_counts import NUMPY_COUNT_EVENTS_MIN, TableRowCounter
 from tests.support.changes import DELETE_ROWS, TABLE_MAP, UPDATE_ROWS, WRITE_ROWS
 
 KINDS = {

@@ -23,10 +23,8 @@ from pymysqlreplication.constants import FIELD_TYPE
 from kingbus.base.texts import quote_sql_identifier
 from kingbus.mysql.rows.definitions import ColumnDefinition
 from kingbus.mysql.rows.errors import NotReproducibleInSqlError
-from kingbus.mysql.rows.json_literals import format_double_sql_literal, format_json_sql_expression
 from kingbus.mysql.rows.layout import get_value_and_prefix_sizes
 from kingbus.mysql.rows.row_values import decode_column_value, format_utc_timestamp
-from kingbus.mysql.rows.sessions import FLOAT_MINUS_ZERO, NON_STRICT_VALUE_SQL_COMMENT, NULL
 from kingbus.mysql.rows.table_maps import (
     BLOB_COMPRESSED_COLUMN_TYPE,
     VARCHAR_COMPRESSED_COLUMN_TYPE,
@@ -35,6 +33,8 @@ from kingbus.mysql.rows.table_maps import (
     TableMapColumn,
 )
 from kingbus.mysql.rows.times import format_packed_datetime, format_packed_time, get_decimal_size_and_formatter
+from kingbus.recover.mistakes.values.json_literals import format_double_sql_literal, format_json_sql_expression
+from kingbus.recover.mistakes.values.sessions import FLOAT_MINUS_ZERO, NON_STRICT_VALUE_SQL_COMMENT, NULL
 
 DECOMPRESSED_VALUE_BYTES_MAX: Final = 1 << 30
 """The maximum size in bytes of a decompressed value or row event, which equals the largest `max_allowed_packet` that a

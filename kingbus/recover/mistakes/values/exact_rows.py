@@ -14,19 +14,19 @@ from pymysqlreplication.constants import FIELD_TYPE
 from kingbus.mysql.binlog.errors import MalformedEventError
 from kingbus.mysql.binlog.header import BytesLike
 from kingbus.mysql.binlog.table_map import TRUNCATED_EVENT_MESSAGE
-from kingbus.mysql.rows.agreement import OldToCurrentColumnMap, check_table_map_matches
 from kingbus.mysql.rows.definitions import ColumnDefinition
 from kingbus.mysql.rows.errors import NotReproducibleInSqlError, TableAlteredError
-from kingbus.mysql.rows.json_literals import format_json_sql_expression
 from kingbus.mysql.rows.layout import PARTIAL_JSON_OPTION_FLAG, get_value_and_prefix_sizes
-from kingbus.mysql.rows.literals import (
+from kingbus.mysql.rows.rows_events import RowsEvent, decode_rows_event
+from kingbus.mysql.rows.table_maps import DecodedTableMap
+from kingbus.recover.mistakes.values.agreement import OldToCurrentColumnMap, check_table_map_matches
+from kingbus.recover.mistakes.values.json_literals import format_json_sql_expression
+from kingbus.recover.mistakes.values.literals import (
     DECOMPRESSED_VALUE_BYTES_MAX,
     ExactlyComparableColumn,
     build_column_literal_format,
 )
-from kingbus.mysql.rows.rows_events import RowsEvent, decode_rows_event
-from kingbus.mysql.rows.sessions import NULL
-from kingbus.mysql.rows.table_maps import DecodedTableMap
+from kingbus.recover.mistakes.values.sessions import NULL
 
 UNLOGGED_COLUMN_LITERAL: Final = ""
 SqlLiteralRowImage = list[str]

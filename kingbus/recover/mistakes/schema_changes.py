@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from kingbus.base.inputs.table_patterns import is_schema_change_copy
 from kingbus.mysql.statements.alterations import ColumnChange, analyze_ddl_effects
-from kingbus.mysql.statements.history import TableHistory
 from kingbus.mysql.statements.statement import ParsedBinlogStatement, QualifiedTableName
+from kingbus.recover.search.history import TableHistory
 
 CREATED, ADDED, REMOVED = "was created", "was added", "was dropped"
 CONVERTED, REDEFINED = "was converted", "may have been converted"
