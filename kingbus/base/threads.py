@@ -37,7 +37,7 @@ class BlockingCallRunner:
 
 class RaftLogWriterThread:
     """A dedicated thread that writes single small entries to the Raft log with little latency.
-    Implements `cluster.node.machine.LogWriterThread`.
+    The event loop blocks briefly for each write, which avoids a task switch if the disk is fast.
 
     Two locks hand each write to the thread and signal its end. The event loop does not do the write itself, because a
     stalled disk would then block the whole node.
@@ -45,6 +45,7 @@ class RaftLogWriterThread:
 
     def __init__(self) -> None:
         self.seconds = 0.0
+        """The duration in seconds of this thread's last write to the Raft log."""
         self._job: tuple[Callable[..., None], object, object] | None = None
         self._error: Exception | None = None
         # The number of consecutive Raft log writes that took longer than `LOOP_BLOCK_FOR_WRITE_SECONDS_MAX`.
@@ -60,6 +61,9 @@ class RaftLogWriterThread:
         self._thread.start()
 
     def run[T, U](self, write: Callable[[T, U], None], first: T, second: U) -> bool:
+        """Start writing one Raft entry in the writer thread, wait briefly, and return whether the write succeeded
+        within that wait. After False, the caller must call `finish` to get the outcome.
+        """
         self._job, self._is_writing = (write, first, second), True
         waits = self._slow_writes < CONSECUTIVE_SLOW_LOG_WRITES_MAX
         self._begun.release()
@@ -67,6 +71,9 @@ class RaftLogWriterThread:
         return self._has_ended and self._error is None
 
     def call_when_write_ends(self, callback: Callable[[], None]) -> None:
+        """Arrange for `callback` to be called on the event loop when the running Raft log write ends. Use this after
+        `run` has returned False.
+        """
         self._listeners.append((trio.lowlevel.current_trio_token(), callback))
         if not self._is_writing:
             self._schedule_write_end_callback()
@@ -83,6 +90,7 @@ class RaftLogWriterThread:
             token.run_sync_soon(callback)
 
     def finish(self) -> Exception | None:
+        """Block until the running log write has ended, and return its error, or None if it succeeded."""
         if not self._has_ended:
             self._has_ended = self._ended.acquire()
         return self._error

@@ -24,8 +24,9 @@ from functools import partial
 import trio
 
 from kingbus.base import metrics
+from kingbus.base.threads import RaftLogWriterThread
 from kingbus.cluster.node.compaction import LogCompaction
-from kingbus.cluster.node.machine import DiskSpaceWaiter, DurableRaftLog, LogWriterThread, ThreadRunner
+from kingbus.cluster.node.machine import DiskSpaceWaiter, DurableRaftLog, ThreadRunner
 from kingbus.cluster.storage.errors import DiskFullError
 from kingbus.cluster.storage.log import RaftLogWriteRequest
 from kingbus.raft.types import Entry, HardState, Message, Snapshot
@@ -77,7 +78,7 @@ class RaftLogAppendTask:
         install: SnapshotInstaller,
         deliver: Callable[[Sequence[Message]], None],
         room: DiskSpaceWaiter | None = None,
-        writer: LogWriterThread | None = None,
+        writer: RaftLogWriterThread | None = None,
     ) -> None:
         self.is_idle = False
         """Whether the task that writes the Raft log is waiting and has nothing left to write."""

@@ -22,11 +22,12 @@ from kingbus.base.crc import crc32
 from kingbus.cluster.node.append_task import RaftLogAppendTask
 from kingbus.cluster.node.apply_task import StateMachineApplyTask
 from kingbus.cluster.node.compaction import LogCompaction
-from kingbus.cluster.node.machine import DiskSpaceWaiter, FastPathStateMachine, NodeTransport
+from kingbus.cluster.node.machine import DiskSpaceWaiter, FastPathStateMachine
 from kingbus.cluster.node.peers import PeerTracker
 from kingbus.cluster.node.proposals import PendingProposals, Proposal, ProposalCallback
 from kingbus.raft.fast_path import FastPathCore
 from kingbus.raft.types import Message, MessageType
+from kingbus.transport.transport import Transport
 
 FAST_PATH_ENTRY_BYTES_MAX: Final = 64 << 10
 """The largest Raft entry that is committed on the fast path, which does all steps in one task.
@@ -79,7 +80,7 @@ class CommitFastPath:
 
     core: FastPathCore
     machine: FastPathStateMachine
-    transport: NodeTransport
+    transport: Transport
     append: RaftLogAppendTask
     applying: StateMachineApplyTask
     compaction: LogCompaction

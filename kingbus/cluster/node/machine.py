@@ -1,20 +1,19 @@
-"""Declares the interfaces that `RaftDriver` needs from other packages: the state machine, the Raft log on disk, the
-network transport and worker threads.
+"""Declares the interfaces that `RaftDriver` needs from other packages: the state machine, the Raft log on disk
+and worker threads.
 
-The packages relay, storage, transport and daemon implement these protocols.
+The packages relay, storage, base and daemon implement these protocols.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from kingbus.base.membership.cluster import Cluster
 from kingbus.base.pb import record_pb2
+from kingbus.base.threads import RaftLogWriterThread
 from kingbus.cluster.storage.errors import DiskFullError
 from kingbus.cluster.storage.log import RaftLogWriteRequest
 from kingbus.raft.storage import Storage
-from kingbus.raft.types import ConfState, Entry, HardState, Message, Snapshot
-from kingbus.transport.peer import PeerFacts
+from kingbus.raft.types import ConfState, Entry, HardState, Snapshot
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -89,17 +88,6 @@ class FastPathStateMachine(Protocol):
         be applied.
         """
         ...
-
-
-class NodeTransport(Protocol):
-    """The interface through which `RaftDriver` sends Raft messages to the other cluster members and inspects its
-    connections to them.
-    """
-
-    def send(self, messages: Sequence[Message]) -> None: ...
-    def send_one(self, message: Message) -> None: ...
-    def set_cluster(self, cluster: Cluster) -> None: ...
-    def facts(self, member_id: int) -> PeerFacts | None: ...
 
 
 class DiskSpaceWaiter(Protocol):
@@ -228,31 +216,6 @@ class SnapshotStateMachine(Protocol):
         ...
 
 
-class LogWriterThread(Protocol):
-    """A dedicated thread that writes one Raft entry at a time to disk. The event loop blocks briefly for each write,
-    which avoids a task switch if the disk is fast.
-    """
-
-    seconds: float
-    """The duration in seconds of this thread's last write to the Raft log."""
-
-    def run(self, write: Callable[[Entry, HardState], None], entry: Entry, hard_state: HardState) -> bool:
-        """Start writing one Raft entry in the writer thread, wait briefly, and return whether the write succeeded
-        within that wait. After False, the caller must call `finish` to get the outcome.
-        """
-        ...
-
-    def call_when_write_ends(self, callback: Callable[[], None]) -> None:
-        """Arrange for `callback` to be called on the event loop when the running Raft log write ends. Use this after
-        `run` has returned False.
-        """
-        ...
-
-    def finish(self) -> Exception | None:
-        """Block until the running log write has ended, and return its error, or None if it succeeded."""
-        ...
-
-
 @dataclass(frozen=True, slots=True)
 class FastPathComponents:
     """The state machine and the log writer for the fast path, which commits one small Raft entry at a time without
@@ -260,7 +223,7 @@ class FastPathComponents:
     """
 
     machine: FastPathStateMachine
-    writer: LogWriterThread
+    writer: RaftLogWriterThread
 
 
 class ThreadRunner(Protocol):

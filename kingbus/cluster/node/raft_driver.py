@@ -50,7 +50,6 @@ from kingbus.cluster.node.machine import (
     DiskSpaceWaiter,
     DurableRaftLog,
     FastPathComponents,
-    NodeTransport,
     SnapshotStateMachine,
     StateMachine,
     ThreadRunner,
@@ -74,6 +73,7 @@ from kingbus.raft.types import (
     Snapshot,
 )
 from kingbus.transport.codec import ENTRY_BYTES_MAX
+from kingbus.transport.transport import Transport
 
 _log = get_logger("node")
 
@@ -106,7 +106,7 @@ class RaftDriver:
         cluster: Cluster,
         log: DurableRaftLog,
         machine: StateMachine,
-        transport: NodeTransport,
+        transport: Transport,
         random: random_module.Random,
         runner: ThreadRunner,
         settings: NodeSettings | None = None,

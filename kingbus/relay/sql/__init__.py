@@ -15,6 +15,5 @@
 | `user_table` | how users and their grants are shown |
 | `session`, `system_variables`, `user_variables`, `prepared` | the state of a connection |
 | `routes` | who answers a user whose statements pass through |
-| `failover_tools` | the answers that keep a relay from being promoted |
 | `budget` | the limit of work for a statement |
 """

@@ -5,9 +5,11 @@ Errors are checked in the same order as on a MySQL server. Values that replicas 
 crash the replica.
 """
 
+import re
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
+from typing import Final
 
 from kingbus.base.inputs.units import parse_time
 from kingbus.mysql.protocol.errors import (
@@ -22,7 +24,6 @@ from kingbus.relay.sql.administration import SqlWarningNote, changes_own_passwor
 from kingbus.relay.sql.audit_text import describe_change_for_audit, describe_refusal_for_audit, has_for_channel_clause
 from kingbus.relay.sql.budget import StatementResourceBudget
 from kingbus.relay.sql.evaluation import EvaluationScope, evaluate_expression, evaluate_expression_list
-from kingbus.relay.sql.failover_tools import variables_to_report_off
 from kingbus.relay.sql.functions import SQL_FUNCTIONS_BY_NAME, sql_now_in_utc
 from kingbus.relay.sql.select_results import RESULT_ROW_CHARS_MAX, execute_select
 from kingbus.relay.sql.session import ClientConnections, Session
@@ -49,6 +50,17 @@ _YIELD_AFTER_PARSE_CHARS_MIN = 4096
 
 _UTC_TIME_ZONE_NAMES = {"SYSTEM", "UTC", "+00:00", "-00:00"}
 
+_LOG_REPLICA_UPDATES_NAMES: Final = frozenset({"log_replica_updates", "log_slave_updates"})
+
+_FAILOVER_TOOL_QUERIES: Final = (
+    # This pattern matches the query with which orchestrator inspects a server. log_bin stays ON, because otherwise
+    # orchestrator would not read the relay's position.
+    (re.compile(r"select @@global\.hostname, ifnull\(@@global\.report_host, ''\), "), _LOG_REPLICA_UPDATES_NAMES),
+    # This pattern matches the queries of replication-manager. log_bin must appear as OFF too, because the tool only
+    # warns about log_replica_updates and would still promote the relay.
+    (re.compile(r"SELECT /\*replication-manager\*/"), _LOG_REPLICA_UPDATES_NAMES | {"log_bin"}),
+)
+
 
 async def execute_sql_statement(sql: str, *, session: Session, connections: ClientConnections) -> ResultSet | None:
     """Execute one statement and return its result set, or None for an OK reply.
@@ -61,7 +73,7 @@ async def execute_sql_statement(sql: str, *, session: Session, connections: Clie
             return show_warnings_result(statement, session)
         session.warning_notes, session.error = (), None
         session.statement_time = session.clock()
-        session.system_variables.switched_off = variables_to_report_off(sql)
+        session.system_variables.switched_off = _variables_to_report_off(sql)
         scope = EvaluationScope(session=session, connections=connections, budget=StatementResourceBudget())
         if len(sql) > _YIELD_AFTER_PARSE_CHARS_MIN:
             # Let other tasks run now, because parsing a long statement has already taken a while.
@@ -194,3 +206,20 @@ async def _execute_assignment(assignment: VariableAssignment, scope: EvaluationS
 
 def _set_system_variable(session: Session, assignment: VariableAssignment, value: CellValue) -> None:
     session.system_variables.set(assignment.name, value, scope=assignment.scope, is_admin=ADMIN in session.rights)
+
+
+def _variables_to_report_off(sql: str) -> frozenset[str]:
+    """Return the names of the system variables that must appear as OFF in the answer to this statement.
+
+    This tells failover tools that a relay cannot be promoted, through the variables that each tool checks. Neither
+    orchestrator nor replication-manager identifies itself at login, and both use connection pools. Each tool's
+    statement is therefore recognized by its text, and only the answer to that statement shows the variables as OFF. CDC
+    clients need the same variables to be ON.
+
+    The tools prefer the most advanced replica, which is often a relay, and skip a replica only if it writes no binary
+    log. Posing as MaxScale would make orchestrator purge the promoted server's logs, and hiding the source would keep
+    orchestrator from seeing that the source is dead. If orchestrator finds no suitable replica, it takes any replica
+    that its configuration does not ban. A tool that changes its statement sees ON again. This was tested with
+    orchestrator 3.2.6; for replication-manager, only its statement is replayed.
+    """
+    return next((names for start, names in _FAILOVER_TOOL_QUERIES if start.match(sql)), frozenset())

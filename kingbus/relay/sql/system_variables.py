@@ -329,7 +329,7 @@ class SystemVariables:
         self._share = Share()
         self.switched_off: frozenset[str] = frozenset()
         """The names of boolean system variables that are reported as OFF during the current statement only, for the
-        sake of third-party failover tools; see `failover_tools`.
+        sake of third-party failover tools; see `queries`.
         """
         self.overridden: Mapping[str, CellValue] = {}
         """System variable values that replace the relay's own values during the current statement, when the relay

@@ -9,7 +9,7 @@
 | `columns`, `recent_tables` | whether two servers log a table with columns that connectors decode alike |
 | `place/` | where a relay without GTIDs goes on at a new server |
 | `history` | the record of a history that differs, and its remedies |
-| `logins` | connections with the relay's account, within its limits |
+| `logins` | connections with the relay's account, within its limits; a spare one when a login fails or hangs |
 | `inquiry`, `proof` | ask a server until there is a decision; compare transactions |
 | `dumps`, `transactions` | read a server's binary log; the transactions of a batch, as arrays |
 | `samples`, `probe` | transactions from the relay's log, and from a server's |
@@ -21,7 +21,6 @@
 | `waived` | recognizes a restored server that has used waived GTIDs again |
 | `bookmarks` | known places in a server's log, from which a transaction can be fetched |
 | `handover` | carries a failover's comparison over to the new session |
-| `fallback` | uses a spare connection when a login fails or hangs |
 | `candidates` | decides for a server that an operator names |
 | `records` | the chosen source and differing histories, in the log |
 | `ranking` | how fit a server is to become the source, and which is best |

@@ -3,6 +3,10 @@ leader.
 
 While the relay receives events or heartbeats, the source is reachable. Otherwise every voting node tries to log in to
 the source; see `probe`.
+
+The leader may also hear a source that the other machines cannot reach.
+A firewall on the source's machine causes that, because leadership moves to the node on that machine. The relay then
+works, but the applications probably do not. The voters report their side in the leader's roll calls.
 """
 
 import json
@@ -21,11 +25,13 @@ from kingbus.base.tasks import BroadcastNotification, next_aligned_wakeup_time, 
 from kingbus.cluster.node.fitness import SourceAccessLevel
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.servers.connection import SOURCE_HEARTBEAT_PERIOD_SECONDS
+from kingbus.mysql.servers.errors import SourceUnreachableError
+from kingbus.mysql.servers.wire.driver import LoginProgress
 from kingbus.relay.log.channel_log import ChannelBinlogReader
+from kingbus.relay.source.choice.inquiry import SourceExaminer
 from kingbus.relay.source.choice.logins import SourceLoginParameters
 from kingbus.relay.source.monitor.restarts import SourceRestartDetector, UnverifiedHistoryReason
 from kingbus.relay.source.reach.contact import SourceContact
-from kingbus.relay.source.reach.isolation import ConnectionTest, describe_isolation
 from kingbus.relay.source.reach.outages import LeaderlessPeriodTracker
 from kingbus.relay.source.reach.probe import PROBE_LOGIN_TIMEOUT_SECONDS, SourceLivenessProbe, SourceProbeResult
 from kingbus.relay.source.reach.silence import SilenceTimer
@@ -94,6 +100,51 @@ _SOURCE_LOST_PROBE_RESULTS: Final = frozenset({"none", "frozen", *_SOURCE_LOSS_R
 _UNVERIFIED_PROBE_RESULTS: Final = frozenset(get_args(UnverifiedHistoryReason))
 _REFUSED_PROBE_RESULTS: Final = frozenset({"refuses", "locked-out"})
 _SOURCE_ALIVE_PROBE_RESULTS: Final = _LOGGED_IN_PROBE_RESULTS | {"busy", "refuses", "restarted", "stranger"}
+
+ISOLATION_SECONDS_MIN: Final = 6.0
+"""After a restart or a stall of the source, the followers may need this long to connect again."""
+_RETEST_SECONDS: Final = 20.0
+_REFUSED_RETEST_SECONDS: Final = 600.0
+_RESULT_VALID_SECONDS: Final = 10.0
+
+
+class ConnectionTest:
+    """Tries a new connection on request, because a firewall may let only the established ones through."""
+
+    def __init__(self, inquiry: SourceExaminer) -> None:
+        self._inquiry = inquiry
+        self._due_at = -math.inf
+        self._failed = "", -math.inf
+
+    def has_failed(self, address: str) -> bool:
+        return self._failed[0] == address and trio.current_time() < self._failed[1] + _RESULT_VALID_SECONDS
+
+    async def run_if_due(self, login: SourceLoginParameters) -> None:
+        if trio.current_time() < self._due_at:
+            return
+        self._due_at, progress, is_refused = math.inf, LoginProgress(), False
+        try:
+            with own_delay.move_on_after(PROBE_LOGIN_TIMEOUT_SECONDS), progress.track_current_login():
+                (await self._inquiry.connect(login)).close()
+        except KingbusError as error:
+            is_refused = not isinstance(error, SourceUnreachableError)
+        now = trio.current_time()
+        if is_refused or progress.is_connected or progress.is_waiting_for_token:
+            self._failed, self._due_at = ("", now), now + (_REFUSED_RETEST_SECONDS if is_refused else _RETEST_SECONDS)
+        else:
+            self._failed, self._due_at = (login.address, now), now
+
+
+def describe_isolation(source: str, cut_off_seconds: Mapping[str, float], *, leader: str) -> str:
+    """Say who cannot reach a source that the leader hears, or return "" if that is a minority of the voters.
+
+    `cut_off_seconds` has an item for each voter that is up, and 0 for those that reach the source.
+    """
+    cut_off = sorted(name for name, seconds in cut_off_seconds.items() if seconds >= ISOLATION_SECONDS_MIN)
+    names = ", ".join(cut_off)
+    if cut_off and cut_off_seconds.keys() <= {leader, *cut_off}:
+        return f"only {leader} can reach the source {source}, and {names} cannot: it may admit only its own machine"
+    return f"{names} cannot reach the source {source}" if 2 * len(cut_off) > len(cut_off_seconds) else ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

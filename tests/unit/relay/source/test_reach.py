@@ -5,8 +5,7 @@ import itertools
 import pytest
 
 from kingbus.mysql.servers.wire.driver import LoginProgress
-from kingbus.relay.source.reach.isolation import describe_isolation
-from kingbus.relay.source.reach.monitor import combine_source_probe_results
+from kingbus.relay.source.reach.monitor import combine_source_probe_results, describe_isolation
 from kingbus.relay.source.reach.probe import classify_login_timeout
 
 ALIVE = ("writable", "read-only", "busy", "refuses")
