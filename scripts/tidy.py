@@ -30,10 +30,8 @@ PURE = (
     "admin.health",
     "archive.problems",
     "archive.node.backup_needs",
-    *(
-        f"recover.{name}"
-        for name in ("search.history", "search.phrases", "mistakes.programs", "mistakes.schema_changes")
-    ),
+    *(f"recover.search.{name}" for name in ("history", "table_history", "phrases")),
+    *(f"recover.mistakes.{name}" for name in ("programs", "schema_changes")),
     "failover.problems",
     *(f"failover.{name}" for name in ("fitness", "likeness", "guard.reasons", "guard.rule")),
 )

@@ -5,7 +5,6 @@
 | `reader` | the tokens of a statement, by its character set and `sql_mode` |
 | `parser` | the grammar, as far as it tells verb, object, tables and effect |
 | `statement` | `Statement`, by which every caller decides |
-| `table_history` | what happened to one table and its columns between two points |
 | `alterations` | what the clauses of an ALTER TABLE do to columns and rows |
 | `additions` | the DDL whose order against other writes does not matter |
 | `dependence` | the statements whose result may depend on an addition |

@@ -33,7 +33,6 @@ from kingbus.mysql.statements.statement import (
     QualifiedTableName,
     parse_statement_text,
 )
-from kingbus.mysql.statements.table_history import LoggedDdlStatement, TableDdlHistory, trace_column_changes
 from kingbus.recover.mistakes.columns.former_types import describe_conversion
 from kingbus.recover.mistakes.data_migrations import DataMigrationFinder, SuspectedMigration
 from kingbus.recover.mistakes.finding import SelectionSummary
@@ -49,6 +48,7 @@ from kingbus.recover.plan.roll_forward import find_missing_gtids
 from kingbus.recover.run.planning import gtids_lost_in_source_change
 from kingbus.recover.run.target import RestoredServer
 from kingbus.recover.search.history import TableHistory
+from kingbus.recover.search.table_history import LoggedDdlStatement, TableDdlHistory, trace_column_changes
 
 _NAME: Final = r'(`[^`]+`|"[^"]+"|[\w$]+)'
 _FOREIGN_KEY_PATTERN: Final = re.compile(

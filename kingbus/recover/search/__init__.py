@@ -7,6 +7,7 @@
 | `phrases` | comparing typed text with statements, for `binlog find --statement` |
 | `row_counts` | counting the rows in row events |
 | `history` | `TableHistory`: following tables through renames and online schema changes |
+| `table_history` | what happened to one table and its columns between two points |
 | `renames` | earlier and later names of the searched tables |
 | `connections` | the connection ids of transactions, and source restarts |
 | `commit_times` | computing commit times |

@@ -14,7 +14,7 @@ from typing import Final
 from kingbus.mysql.statements.column_specs import ColumnSpec
 from kingbus.mysql.statements.parser import StatementEffect
 from kingbus.mysql.statements.statement import ParsedBinlogStatement, QualifiedTableName, parse_statement_text
-from kingbus.mysql.statements.table_history import (
+from kingbus.recover.search.table_history import (
     LoggedDdlStatement,
     OnlineSchemaChangeCopy,
     TableDdlHistory,

@@ -15,7 +15,6 @@ from kingbus.base.errors import KingbusError
 from kingbus.mysql.rows.errors import TableAlteredError
 from kingbus.mysql.statements.alterations import analyze_ddl_effects
 from kingbus.mysql.statements.statement import CHANGE_KIND_UPDATE, QualifiedTableName
-from kingbus.mysql.statements.table_history import trace_column_changes
 from kingbus.recover.mistakes.columns.former_types import BITS_BY_INTEGER_TYPE
 from kingbus.recover.mistakes.errors import UndoRefusedError
 from kingbus.recover.mistakes.log.changes import row_changes_of_event
@@ -28,6 +27,7 @@ from kingbus.recover.mistakes.schema_changes import REDEFINED, list_schema_chang
 from kingbus.recover.mistakes.table_structures import TableStructure
 from kingbus.recover.mistakes.values.agreement import UnknownOldColumnDefinition, UnloggedColumnAttribute
 from kingbus.recover.mistakes.values.sessions import NULL
+from kingbus.recover.search.table_history import trace_column_changes
 from kingbus.recover.undo.session import Session
 
 _ASCII_INCOMPATIBLE_CHARSETS: Final = frozenset({"ucs2", "utf16", "utf16le", "utf32", "swe7"})

@@ -19,7 +19,6 @@ from kingbus.mysql.rows.errors import NotReproducibleInSqlError
 from kingbus.mysql.rows.table_maps import decode_table_map
 from kingbus.mysql.servers.foreign_keys import follow_cascades
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, CHANGE_KIND_UPDATE, INSERT, QualifiedTableName
-from kingbus.mysql.statements.table_history import trace_column_changes
 from kingbus.recover.mistakes.data_migrations import (
     DROPPED,
     RESTATED,
@@ -44,6 +43,7 @@ from kingbus.recover.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.recover.mistakes.log.mistakes import UnwantedTransactions
 from kingbus.recover.mistakes.table_structures import SchemaReader, TableStructure
 from kingbus.recover.mistakes.values.agreement import parse_enum_members
+from kingbus.recover.search.table_history import trace_column_changes
 from kingbus.recover.undo import hazards, rights, triggers
 from kingbus.recover.undo.checks import UndoSafetyChecks
 from kingbus.recover.undo.former_definitions import (

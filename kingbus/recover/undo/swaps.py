@@ -19,12 +19,6 @@ from kingbus.base.texts import quote_sql_identifier
 from kingbus.mysql.binlog.gtid import GtidSet
 from kingbus.mysql.servers.errors import ServerRefusedError
 from kingbus.mysql.statements.statement import INSERT, QualifiedTableName
-from kingbus.mysql.statements.table_history import (
-    ColumnHistory,
-    OnlineSchemaChangeCopy,
-    TableDdlHistory,
-    trace_column_changes,
-)
 from kingbus.recover.mistakes.data_migrations import SuspectedMigration
 from kingbus.recover.mistakes.errors import UndoRefusedError
 from kingbus.recover.mistakes.history import StoredBinlogApiClient, format_table_search_parameter
@@ -34,6 +28,12 @@ from kingbus.recover.mistakes.log.logged_tables import TableChangeDecoder
 from kingbus.recover.mistakes.log.transactions import TransactionReader
 from kingbus.recover.mistakes.table_structures import SchemaReader, TableStructure
 from kingbus.recover.mistakes.values.sessions import NULL
+from kingbus.recover.search.table_history import (
+    ColumnHistory,
+    OnlineSchemaChangeCopy,
+    TableDdlHistory,
+    trace_column_changes,
+)
 from kingbus.recover.undo.session import Session
 
 _COPY_TRANSACTIONS_MAX: Final = 50_000

@@ -17,12 +17,6 @@ from kingbus.mysql.rows.definitions import ColumnDefinition
 from kingbus.mysql.rows.errors import TableAlteredError
 from kingbus.mysql.rows.table_maps import DecodedTableMap, TableMapColumn
 from kingbus.mysql.statements.column_specs import ColumnSpec
-from kingbus.mysql.statements.table_history import (
-    ColumnHistory,
-    LoggedDdlStatement,
-    TableDdlHistory,
-    trace_column_changes,
-)
 from kingbus.recover.mistakes.columns.former_types import (
     ENUM_AND_SET_TYPES,
     INTEGER_COLUMN_TYPES,
@@ -43,6 +37,12 @@ from kingbus.recover.mistakes.values.agreement import (
     check_table_map_matches,
     describe_column_difference,
     has_compatible_enum_members,
+)
+from kingbus.recover.search.table_history import (
+    ColumnHistory,
+    LoggedDdlStatement,
+    TableDdlHistory,
+    trace_column_changes,
 )
 
 _IF_EXISTS_CLAUSES_MAX: Final = 8

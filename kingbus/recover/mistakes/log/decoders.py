@@ -13,11 +13,11 @@ from kingbus.mysql.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.mysql.rows.definitions import ColumnDefinition
 from kingbus.mysql.rows.table_maps import decode_table_map
 from kingbus.mysql.statements.statement import QualifiedTableName
-from kingbus.mysql.statements.table_history import TableDdlHistory, trace_column_changes
 from kingbus.recover.mistakes.columns.matching import map_logged_to_current_columns
 from kingbus.recover.mistakes.log.timeline import DdlTimeline
 from kingbus.recover.mistakes.values.agreement import OldToCurrentColumnMap
 from kingbus.recover.mistakes.values.exact_rows import TableRowLiteralDecoder
+from kingbus.recover.search.table_history import TableDdlHistory, trace_column_changes
 
 
 class RowDecoderCache:

@@ -10,9 +10,9 @@ from typing import Final
 
 from kingbus.mysql.servers.foreign_keys import ForeignKey
 from kingbus.mysql.statements.statement import ParsedBinlogStatement, QualifiedTableName
-from kingbus.mysql.statements.table_history import trace_column_changes
 from kingbus.recover.mistakes.log.timeline import DdlTimeline
 from kingbus.recover.mistakes.table_structures import SchemaReader, TableStructure
+from kingbus.recover.search.table_history import trace_column_changes
 
 _ON_DELETE_ACTION_PATTERN: Final = re.compile(r"(?is)\bDELETE\b.*\b(?:CASCADE|SET)\b")
 _DROP_INDEX_PATTERN: Final = re.compile(r"(?i)\bDROP\s+(?:INDEX|KEY|PRIMARY|CONSTRAINT)\b")

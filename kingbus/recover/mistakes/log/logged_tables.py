@@ -21,7 +21,6 @@ from typing import Final
 from kingbus.mysql.rows.definitions import QueryFunction
 from kingbus.mysql.rows.errors import NotReproducibleInSqlError
 from kingbus.mysql.statements.statement import CHANGE_KIND_DELETE, INSERT, QualifiedTableName
-from kingbus.mysql.statements.table_history import TableDdlHistory, trace_column_changes
 from kingbus.recover.mistakes.columns.former_types import constant_to_row_literal
 from kingbus.recover.mistakes.errors import UndoRefusedError
 from kingbus.recover.mistakes.log.changes import (
@@ -49,6 +48,7 @@ from kingbus.recover.mistakes.table_structures import TableStructure
 from kingbus.recover.mistakes.values.exact_rows import SqlLiteralRowImage
 from kingbus.recover.mistakes.values.literals import ExactlyComparableColumn
 from kingbus.recover.mistakes.values.sessions import NULL
+from kingbus.recover.search.table_history import TableDdlHistory, trace_column_changes
 
 _ROW_LABEL_COLUMNS_MAX: Final = 4
 _UPDATED_AT_NAME_PATTERN: Final = re.compile(r"(?i)(last|date)?_?(updated?|modified|changed)_?(at|on|date|time|ts)?")

@@ -14,11 +14,11 @@ from kingbus.mysql.binlog.table_map import ROW_EVENT_BODY_OFFSET
 from kingbus.mysql.rows.layout import CHANGE_KIND_BY_ROW_EVENT_TYPE
 from kingbus.mysql.statements.parser import StatementEffect
 from kingbus.mysql.statements.statement import CHANGE_KIND_DDL, ParsedBinlogStatement, QualifiedTableName
-from kingbus.mysql.statements.table_history import TableDdlHistory
 from kingbus.recover.mistakes.errors import NoRowImagesError, UndoRefusedError
 from kingbus.recover.mistakes.log.spools import RowEventGroup, RowEventSpool
 from kingbus.recover.mistakes.log.timeline import DdlTimeline
 from kingbus.recover.mistakes.log.transactions import TransactionReader
+from kingbus.recover.search.table_history import TableDdlHistory
 
 _NO_FOREIGN_KEY_CHECKS_FLAG: Final = 2
 _FOREIGN_KEY_CASCADES_LOGGED_FLAG: Final = 16

@@ -18,10 +18,10 @@ from kingbus.mysql.statements.statement import (
     QualifiedTableName,
     parse_query_event,
 )
-from kingbus.mysql.statements.table_history import TableDdlHistory
 from kingbus.recover.mistakes.log.found import BinlogSearchResult, is_logged_after
 from kingbus.recover.mistakes.log.transactions import TransactionReader
 from kingbus.recover.search.history import TableHistory
+from kingbus.recover.search.table_history import TableDdlHistory
 
 
 class LoggedDdl(NamedTuple):

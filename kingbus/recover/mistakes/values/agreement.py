@@ -25,7 +25,7 @@ from kingbus.mysql.rows.table_maps import (
     DecodedTableMap,
     TableMapColumn,
 )
-from kingbus.mysql.statements.table_history import LoggedDdlStatement
+from kingbus.recover.search.table_history import LoggedDdlStatement
 
 FIXED_BINARY_TYPE_SIZES: Final = {"inet4": 4, "inet6": 16, "uuid": 16}
 """The MariaDB column types that appear in the binlog as BINARY(n), each with its n."""

@@ -3,8 +3,8 @@
 import pytest
 
 from kingbus.mysql.statements.statement import QualifiedTableName, parse_statement_text
-from kingbus.mysql.statements.table_history import trace_column_changes
 from kingbus.recover.search.history import TableHistory
+from kingbus.recover.search.table_history import trace_column_changes
 
 T = QualifiedTableName("shop", "t")
 GHOST = "CREATE TABLE _t_gho LIKE t; ALTER TABLE _t_gho ADD x INT"
