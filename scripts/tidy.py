@@ -29,7 +29,6 @@ PURE = (
     *(f"relay.{name}" for name in ("state", "filtering", "source.choice.ranking")),
     "admin.health",
     "archive.problems",
-    "archive.node.backup_needs",
     *(f"recover.search.{name}" for name in ("history", "table_history", "phrases")),
     *(f"recover.mistakes.{name}" for name in ("programs", "schema_changes")),
     "failover.problems",

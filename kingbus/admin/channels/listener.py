@@ -8,6 +8,7 @@ refused.
 """
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 import trio
@@ -45,40 +46,28 @@ This limits how many earlier accounts one node keeps.
 """
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class ReplicaPortController:
     """Opens and closes the port on which this node serves one channel's binary log to replicas, following the
     configuration in the Raft log.
 
-    `store` writes a configuration to the Raft log and returns once this node has applied it.
+    `server` accepts the replicas. `state` returns the served channel's state, and `users` returns the cluster's users.
+    `store` writes a configuration to the Raft log and returns once this node has applied it. `neighbours` are the nodes
+    that take over the replicas when the listener closes. `catch_up` waits until this node has applied the current Raft
+    log.
     """
 
-    def __init__(
-        self,
-        *,
-        server: BinlogServer,
-        member_id: int,
-        state: Callable[[], RelayState],
-        store: Callable[[ServerConfig], Awaitable[None]],
-        runner: ThreadRunner,
-        users: Callable[[], Mapping[str, User]],
-        neighbours: ReplicaLocationTracker | None = None,
-        catch_up: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
-    ) -> None:
-        """Set up the control for the port on which `server` accepts replicas.
+    server: BinlogServer
+    member_id: int
+    state: Callable[[], RelayState]
+    store: Callable[[ServerConfig], Awaitable[None]]
+    runner: ThreadRunner
+    users: Callable[[], Mapping[str, User]]
+    neighbours: ReplicaLocationTracker | None = None
+    catch_up: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
 
-        `state` returns the served channel's state, and `users` returns the cluster's users. `neighbours` are the nodes
-        that take over the replicas when the listener closes. `catch_up` waits until this node has applied the current
-        Raft log.
-        """
-        self._catch_up = catch_up
+    def __post_init__(self) -> None:
         self._is_provisional = False
-        self._neighbours = neighbours
-        self._cluster_users = users
-        self._server = server
-        self._member_id = member_id
-        self._state = state
-        self._store = store
-        self._runner = runner
         # Hold this lock from binding the port until its configuration is in the Raft log. Otherwise `reconcile` could
         # close the port because the Raft log does not mention it yet.
         self._lock = trio.Lock()
@@ -89,28 +78,28 @@ class ReplicaPortController:
     @property
     def is_running(self) -> bool:
         """Whether this node's port for replicas is open."""
-        return self._server.is_running
+        return self.server.is_running
 
     @property
     def address(self) -> Address | None:
         """The address on which this node accepts replicas, with the port number that was actually bound."""
-        return self._server.address
+        return self.server.address
 
     @property
     def source_access(self) -> SourceProxyConnector | None:
         """The connector that forwards the SQL queries of `--queries-as` accounts to the source server, or None if this
         node does not forward queries.
         """
-        return self._server.source_access
+        return self.server.source_access
 
     def replicas(self) -> Sequence[ReplicaStatus]:
         """List the replicas that are currently connected to this port."""
-        return list(self._server.replicas())
+        return list(self.server.replicas())
 
     @property
     def stored(self) -> ServerConfig | None:
         """The address, users and state of this node's listener for replicas as the Raft log stores them, or None."""
-        return self._state().servers.get(self._member_id)
+        return self.state().servers.get(self.member_id)
 
     async def start(self, address: str, user: str, password: str, *, admin: bool = False) -> None:
         """Open this node's port for replicas at `address`, and save the address and the account in the Raft log.
@@ -120,7 +109,7 @@ class ReplicaPortController:
         """
         requested = Address.parse(address)
         async with self._lock:
-            before = self._server.address
+            before = self.server.address
             config = await self._build_listener_config(address, user, password, admin=admin)
             # If the port is already open, keep accepting the old password until the new configuration is in the Raft
             # log. Otherwise set the new users first, so that the first replica can log in.
@@ -130,7 +119,7 @@ class ReplicaPortController:
                     self._load_cluster_and_local_users(config.users)
                     await self._bind_address(requested)
                 if config != self.stored:
-                    await self._store(config)
+                    await self.store(config)
             except BaseException:
                 # Restore the previous port even if this task was cancelled, because the new port must not stay open
                 # when its configuration never reached the Raft log.
@@ -144,22 +133,22 @@ class ReplicaPortController:
     @property
     def is_moving_replicas_away(self) -> bool:
         """Whether the listener is about to close, and is sending its replicas to other nodes."""
-        channel, neighbours = self._state().channel, self._neighbours
-        return neighbours is not None and neighbours.is_member_draining_channel(self._member_id, channel)
+        channel, neighbours = self.state().channel, self.neighbours
+        return neighbours is not None and neighbours.is_member_draining_channel(self.member_id, channel)
 
     async def stop(self) -> None:
         """Stop serving replicas on this node: move them to other nodes, record the stop in the Raft log, and close the
         port and its remaining connections.
         """
-        if self._neighbours is None:
+        if self.neighbours is None:
             await self._store_stopped_and_close()
             return
-        channel = self._state().channel
+        channel = self.state().channel
         try:
-            await self._neighbours.move_replicas_away([channel])
+            await self.neighbours.move_replicas_away([channel])
             await self._store_stopped_and_close()
         finally:
-            self._neighbours.cancel_leaving_announcement(channel)
+            self.neighbours.cancel_leaving_announcement(channel)
 
     async def _store_stopped_and_close(self) -> None:
         async with self._lock:
@@ -168,8 +157,8 @@ class ReplicaPortController:
             if stored is not None and stored.started:
                 config = copy_protobuf_message(stored)
                 config.started = False
-                await self._store(config)
-            await self._server.stop()
+                await self.store(config)
+            await self.server.stop()
 
     async def close_for_shutdown(self) -> None:
         """Close the port for replicas because the node is shutting down.
@@ -177,7 +166,7 @@ class ReplicaPortController:
         The Raft log still marks the port as started, so it reopens after a restart, but not in this process.
         """
         self._has_ended = True
-        await self._server.stop()
+        await self.server.stop()
 
     async def reconcile(self) -> None:
         """Open or close this node's port for replicas, so that it matches the configuration in the Raft log. Raises
@@ -192,11 +181,11 @@ class ReplicaPortController:
             if stored is None or self._has_ended:
                 return
             if not stored.started:
-                if self._server.is_running:
-                    await self._server.stop()
+                if self.server.is_running:
+                    await self.server.stop()
                 return
             self._load_cluster_and_local_users(stored.users)
-            await self._server.start(Address.parse(stored.address))
+            await self.server.start(Address.parse(stored.address))
 
     async def open_port_at_startup(self, address: Address, user: str, password: str) -> None:
         """Open the port for replicas at startup, before its configuration is in the Raft log.
@@ -210,7 +199,7 @@ class ReplicaPortController:
         async with self._lock:
             pending = await self._build_listener_config(str(address), user, password)
             self._load_cluster_and_local_users(pending.users)
-            await self._server.start(address)
+            await self.server.start(address)
             self._pending = pending
             self._is_provisional = is_first
 
@@ -222,7 +211,7 @@ class ReplicaPortController:
             pending = copy_protobuf_message(self.stored or ServerConfig())
             pending.started, pending.address = True, str(address)
             self._load_cluster_and_local_users(pending.users)
-            await self._server.start(address)
+            await self.server.start(address)
             self._pending = pending
 
     async def change_password(self, name: str, password: str) -> None:
@@ -241,7 +230,7 @@ class ReplicaPortController:
             # account's existing rights and duplicate them.
             made.ClearField("rights")
             user.MergeFrom(made)
-            await self._store(config)
+            await self.store(config)
             self._load_cluster_and_local_users(config.users)
 
     async def store_startup_config(self) -> None:
@@ -252,7 +241,7 @@ class ReplicaPortController:
         precedence.
         """
         if self._is_provisional:
-            await self._catch_up()
+            await self.catch_up()
         async with self._lock:
             if self._is_provisional and self.stored is not None:
                 self._pending = None
@@ -260,22 +249,22 @@ class ReplicaPortController:
             pending = self._pending
             if pending is not None:
                 if pending != self.stored:
-                    await self._store(pending)
+                    await self.store(pending)
                 self._pending = None
         await self.reconcile()
 
     async def _bind_address(self, address: Address) -> None:
         try:
-            await self._server.start(address)
+            await self.server.start(address)
         except KingbusError as error:
             raise ConflictError(str(error)) from error
 
     async def _restore_previous_address(self, before: Address | None) -> None:
         try:
             if before is None:
-                await self._server.stop()
+                await self.server.stop()
             else:
-                await self._server.start(before)
+                await self.server.start(before)
         except KingbusError as error:
             _log.error("listener lost", address=str(before), reason=str(error))
 
@@ -289,11 +278,11 @@ class ReplicaPortController:
         """
         earlier = list(self.stored.users) if self.stored is not None else []
         return ServerConfig(
-            member_id=self._member_id,
+            member_id=self.member_id,
             started=True,
             address=address,
             users=await self._with_user(earlier, user, password, admin=admin) if user else earlier,
-            channel=self._state().channel,
+            channel=self.state().channel,
         )
 
     async def _with_user(self, earlier: Sequence[User], user: str, password: str, *, admin: bool) -> list[User]:
@@ -313,13 +302,13 @@ class ReplicaPortController:
             # Discard the stored user so that the password is hashed again, if the rights have changed or if an older
             # kingbus version stored no digest for `caching_sha2_password` fast logins.
             users = []
-        if has_tables_or_queries_as(self._cluster_users().get(user, User())):
+        if has_tables_or_queries_as(self.users().get(user, User())):
             _log.warning("the cluster's user of this name replaces the listener's", user=user)
-        elif user in self._cluster_users():
+        elif user in self.users():
             _log.warning("the listener's user replaces the cluster's user of this name", user=user)
         if warning := long_password_warning(user, password):
             _log.warning(warning)
-        if not users or not await self._runner(matches_stored_password, users[0], password):
+        if not users or not await self.runner(matches_stored_password, users[0], password):
             users = [await self._build_user_record(user, password, rights)]
             for each in required:
                 users[0].require.CopyFrom(each)
@@ -327,7 +316,7 @@ class ReplicaPortController:
 
     async def _build_user_record(self, name: str, password: str, rights: Iterable[str]) -> User:
         try:
-            return await self._runner(build_user_record, name, password, rights)
+            return await self.runner(build_user_record, name, password, rights)
         except KingbusError as error:
             raise BadRequestError(f"password: {error}") from error
 
@@ -356,9 +345,9 @@ class ReplicaPortController:
         # While another task holds the lock to reconfigure the port, do not reload this node's local users from the Raft
         # log. That task may have installed new users which are not in the Raft log yet.
         present = own if self._lock.locked() else list(self.node_local_users)
-        if users is not self._cluster_users() or present != own:
+        if users is not self.users() or present != own:
             self._load_cluster_and_local_users(present)
 
     def _load_cluster_and_local_users(self, own: Sequence[User]) -> None:
-        self._applied = self._cluster_users(), list(own)
-        self._server.set_users(list_users_for_listener(self._cluster_users(), own, self._state().channel))
+        self._applied = self.users(), list(own)
+        self.server.set_users(list_users_for_listener(self.users(), own, self.state().channel))

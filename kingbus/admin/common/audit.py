@@ -10,6 +10,7 @@ import re
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
 from itertools import chain, islice
 from typing import Annotated, Any, Final
 
@@ -113,6 +114,7 @@ class LeaderAuditLogAppender:
         return ""
 
 
+@dataclass(eq=False, repr=False, kw_only=True)
 class AuditLogWriter:
     """Records who requested which change on this node, and sends these audit lines to the leader, which replicates them
     to all nodes.
@@ -123,22 +125,14 @@ class AuditLogWriter:
 
     TAG = "audit"
 
-    def __init__(
-        self,
-        *,
-        node: str,
-        held: Callable[[], Sequence[AuditLine]],
-        forward: Forward,
-        ended: trio.Event,
-        state_of: Callable[[str], RelayState | None] = lambda _channel: None,
-        clock: Callable[[], float] = time.time,
-    ) -> None:
-        self._node = node
-        self._held = held
-        self._forward = forward
-        self._ended = ended
-        self._state_of = state_of
-        self._clock = clock
+    node: str
+    held: Callable[[], Sequence[AuditLine]]
+    forward: Forward
+    ended: trio.Event
+    state_of: Callable[[str], RelayState | None] = lambda _channel: None
+    clock: Callable[[], float] = time.time
+
+    def __post_init__(self) -> None:
         self._last = 0
         self._waiting: deque[AuditLine] = deque(maxlen=QUEUED_AUDIT_LINES_MAX)
         self._storing = trio.Lock()
@@ -177,13 +171,13 @@ class AuditLogWriter:
             return
         # Give each audit line a later time than the previous line, because the node's name and the time together
         # identify a line.
-        self._last = max(self._last + 1, int(self._clock() * 1e6))
+        self._last = max(self._last + 1, int(self.clock() * 1e6))
         self._waiting.append(
             AuditLine(
                 time=self._last,
                 who=who,
                 address=escape_and_truncate(address),
-                node=self._node,
+                node=self.node,
                 action=escape_and_truncate(action, _AUDIT_ACTION_CHARACTERS_MAX),
                 details=details,
                 refusal=escape_and_truncate(refusal, _AUDIT_ACTION_CHARACTERS_MAX),
@@ -198,7 +192,7 @@ class AuditLogWriter:
     def _read_request(self, details: str) -> tuple[Mapping[str, Any], RelayState | None]:
         """Return the fields of a request, and the state of the channel that it names."""
         fields = json.loads(details) if details else None
-        return (fields, self._state_of(fields.get("channel", ""))) if isinstance(fields, dict) else ({}, None)
+        return (fields, self.state_of(fields.get("channel", ""))) if isinstance(fields, dict) else ({}, None)
 
     def _is_promotion_open(self, details: str) -> bool:
         _, state = self._read_request(details)
@@ -213,24 +207,24 @@ class AuditLogWriter:
         return state is not None and route.is_routine(
             fields,
             state,
-            lambda: any((each.who, each.action, each.details, each.refusal) == same for each in self._held()),
+            lambda: any((each.who, each.action, each.details, each.refusal) == same for each in self.held()),
         )
 
     async def flush_queued_lines(self) -> None:
         """Try to send the queued audit lines to the leader, and give up after a short timeout."""
-        if self._ended.is_set():
+        if self.ended.is_set():
             return
         with trio.move_on_after(AUDIT_STORE_SECONDS_MAX):
             # Stop waiting when this node shuts down, so that a client which has just removed this node from the cluster
             # still gets its reply.
-            await race(self._replicate_queued_lines, self._ended.wait)
+            await race(self._replicate_queued_lines, self.ended.wait)
 
     async def _replicate_queued_lines(self) -> None:
         async with self._storing:
             while self._waiting:
                 some = list(islice(self._waiting, AUDIT_LINES_PER_CALL))
                 try:
-                    await self._forward("POST", AUDIT_LINES_PATH, AuditLines(lines=some))
+                    await self.forward("POST", AUDIT_LINES_PATH, AuditLines(lines=some))
                 except KingbusError as error:
                     _log.debug("the audit log cannot be replicated now", reason=str(error))
                     return
@@ -251,7 +245,7 @@ class AuditLogWriter:
             _log.warning("audit lines remain only in this log", lines=len(self._waiting))
 
     def _exceeds_audit_rate_limits(self, who: str, action: str, details: str, *, is_refused: bool) -> bool:
-        now = self._clock()
+        now = self.clock()
         if not 0 <= now - self._minute < _SECONDS_PER_MINUTE:
             self._minute = now
             self._same.clear()
@@ -267,8 +261,8 @@ class AuditLogWriter:
         """Return whether refused requests from the last 24 hours, in total or from the caller `who`, already occupy
         their allowed fraction of the audit log. The count covers the requests to all nodes.
         """
-        since = self._clock() * 1e6 - _DAY_MICROSECONDS
-        lines = chain(self._held(), self._waiting)
+        since = self.clock() * 1e6 - _DAY_MICROSECONDS
+        lines = chain(self.held(), self._waiting)
         recent = [line for line in lines if line.refusal and line.time > since]
         own = [line for line in recent if line.who == who]
         return (
@@ -285,7 +279,7 @@ class AuditLogWriter:
         description="Returns the newest `limit` lines of the audit log, oldest first.",
     )
     def last(self, limit: Annotated[int, QueryParameter(ge=1, le=LINES_MAX)] = LINES_MAX) -> list[AuditData]:
-        return [_audit_line_to_reply(line) for line in self._held()[-limit:]]
+        return [_audit_line_to_reply(line) for line in self.held()[-limit:]]
 
 
 def who_paused_guards(lines: Sequence[AuditLine], channel: str) -> str:

@@ -12,7 +12,6 @@
 | `dumper` | dumps from both |
 | `cleanup`, `keep_policy` | deleting old files that nobody reads, and why some stay beyond the limit |
 | `backup_mirror` | copying the lists of backups and filtered replicas to the archive |
-| `backup_needs` | the transactions that a backup must contain |
 | `checks` | checks of the archive, and of its keys |
 | `sharing` | whether all members see one archive |
 | `loss_watch` | files that the archive has lost, and backups that needed them |

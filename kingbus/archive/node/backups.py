@@ -1,5 +1,5 @@
 """The admin operations for registered database backups. The archive keeps the binlog files that are needed to roll each
-registered backup forward.
+registered backup forward. For that, a backup must contain the transactions that neither log nor archive has.
 """
 
 import time
@@ -14,25 +14,39 @@ from kingbus.admin.api.errors import BadRequestError, ConflictError, NotFoundErr
 from kingbus.admin.api.schema import GTID_SET_CHARACTERS_MAX, Body, Data, time_text
 from kingbus.admin.common.operation import LeaderRoute, LostReplyRetryRule, Route
 from kingbus.admin.common.proposals import propose
-from kingbus.archive.node.backup_needs import build_needed_gtids_lister
 from kingbus.base.gtid_texts import SWITCH_GTIDS_ON_HINT, describe_need_for_gtids
 from kingbus.base.log import get_logger
 from kingbus.base.pb.command_pb2 import BackupNote, Command
 from kingbus.cluster.node.raft_driver import RaftDriver
 from kingbus.mysql.binlog.gtid import GtidSet, MalformedGtidSetError
 from kingbus.mysql.binlog.mariadb_gtid import is_mariadb_domain_server_key
+from kingbus.mysql.servers.copies import Losses, select_needless_gtids
 from kingbus.mysql.servers.server_info import FILE_POSITION_MODE
 from kingbus.relay.accounts.roles import AdminApiRole
 from kingbus.relay.log.relays import RelayStateMachine
 from kingbus.relay.state.backups import BACKUP_NAME_PATTERN, RegisteredBackup, describe_exceeded_backup_limit
+from kingbus.relay.state.relay_state import RelayState
+from kingbus.relay.state.source_variables import gtids_by_position
 
 if TYPE_CHECKING:
     from kingbus.archive.node.checks import ArchiveVerifier
+
 
 BACKUPS_PER_CHUNK: Final = 50
 """How many backups are formatted at a time. The number is small because GTID sets may be long."""
 
 _log = get_logger("admin")
+
+
+def build_needed_gtids_lister(state: RelayState, purged: GtidSet) -> Callable[[GtidSet], GtidSet]:
+    """Return a function that tells which transactions a backup with a given set must contain to be rolled forward.
+
+    `purged` has those that neither log nor archive can serve. The function may be called in a thread.
+    """
+    losses = Losses(state.accepted_lost_gtids, state.copies)
+    # A recovery cannot start from before a change to GTIDs, which has also waived what such a backup lacks.
+    early = gtids_by_position(state.source)
+    return lambda backup: purged.subtract(select_needless_gtids(losses, backup)).union(early)
 
 
 def _validate_backup_name(value: object) -> str:

@@ -27,7 +27,7 @@ from kingbus.archive.errors import ArchiveEncryptionKeyError, ArchiveError, Arch
 from kingbus.archive.files.archived_file import BINLOG_FILES_OBJECT_KEY_PREFIX, ArchivedFile
 from kingbus.archive.files.backup_lists import PLACEHOLDER_BACKUP_NAME
 from kingbus.archive.node.archiver import CATALOGUE_REFRESH_SECONDS, Archiver
-from kingbus.archive.node.backup_needs import build_needed_gtids_lister
+from kingbus.archive.node.backups import build_needed_gtids_lister
 from kingbus.archive.node.keep_policy import RetentionLimits, select_files_to_delete, stored_bytes
 from kingbus.archive.node.sharing import pack_ordinals, unpack_ordinals
 from kingbus.archive.store import Store

@@ -16,7 +16,7 @@ Everything here is synchronous; callers run blocking functions in threads. See `
 | `at_rest`, `log_keys` | compression and encryption of entries, and of notes |
 | `open_log`, `crash_scan`, `replay` | opening the log: finding it and reading its records |
 | `verify`, `repair` | checking and repairing the log of a stopped node |
-| `damage`, `live_repair`, `repair_source` | damage in a running node's log, its repair, and the entries for that |
+| `damage`, `live_repair` | damage in a running node's log, and its repair |
 | `snapshot_files` | the content of snapshots, and interrupted installations |
 | `copy` | taking over another member's files |
 | `state_store`, `database`, `keys` | the result of applying the log, in RocksDB |

@@ -8,8 +8,12 @@ from pathlib import Path
 from kingbus.cluster.storage.block import MetadataLengthFunction
 from kingbus.cluster.storage.errors import DiskFullError, StorageError
 from kingbus.cluster.storage.log import RaftLogStore
-from kingbus.cluster.storage.repair import ClosedSegmentRepairer, RepairResult
-from kingbus.cluster.storage.repair_source import FetchEntriesFunction, RepairEntryProvider
+from kingbus.cluster.storage.repair import (
+    ClosedSegmentRepairer,
+    FetchEntriesFunction,
+    RepairEntryProvider,
+    RepairResult,
+)
 from kingbus.cluster.storage.segment import Segment, SegmentOffsetIndex
 
 

@@ -1,4 +1,5 @@
-"""Repairs corrupt Raft log segment files with entries fetched from another node.
+"""Repairs corrupt Raft log segment files with entries fetched from another node, which are compressed and encrypted in
+each way that the damaged file may have used.
 
 A record is restored in place only if checksums prove that the rebuilt record equals the original: normally the next
 record's header contains its checksum. The newest segment, which holds this node's Raft vote, can be repaired only in
@@ -9,17 +10,17 @@ A segment's offset index is rebuilt without another node. Any other damage raise
 module must not depend on how the other node is reached.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import chain, product
 from pathlib import Path
 
 from kingbus.base.crc import crc32
 from kingbus.base.errors import REPLACE_MEMBER_ADVICE
 from kingbus.base.security.secrets import NONCE_BYTES
-from kingbus.cluster.storage.at_rest import LENGTH_PREFIX_BYTES, LogEncryptionKeyring
-from kingbus.cluster.storage.block import MetadataLengthFunction
+from kingbus.cluster.storage.at_rest import LENGTH_PREFIX_BYTES, EntryEncoder, LogEncodingSettings, LogEncryptionKeyring
+from kingbus.cluster.storage.block import MetadataLengthFunction, encode_entry_block
 from kingbus.cluster.storage.block_reader import read_and_verify_entry_block
 from kingbus.cluster.storage.crash_scan import (
     check_for_torn_write,
@@ -38,13 +39,13 @@ from kingbus.cluster.storage.record import (
     RECORD_HEADER_BYTES,
     RECORD_HEADER_STRUCT,
     SYNC_MARK_RECORD_BYTES,
+    LogStart,
     RecordKind,
     SyncMarkRecord,
     encode_control_record,
     encode_hard_state,
     encode_record_header,
 )
-from kingbus.cluster.storage.repair_source import FetchEntriesFunction, RepairEntryProvider
 from kingbus.cluster.storage.replay import SegmentScanner, read_idle_sync_mark
 from kingbus.cluster.storage.segment import (
     REPAIR_TEMP_FILE,
@@ -59,7 +60,7 @@ from kingbus.cluster.storage.segment import (
     read_segment_header,
     try_fix_one_byte_in_header,
 )
-from kingbus.raft.types import Entry, HardState
+from kingbus.raft.types import Entry, EntryType, HardState
 
 PADDING_RECORD_BYTES_MAX = 32 << 20
 ENTRIES_PER_FETCH = 256
@@ -67,6 +68,57 @@ COMMIT_INDEX_GUESSES_MAX = 1 << 12
 """A damaged record of Raft's hard state is rebuilt by guessing its commit index until the checksum matches. At most
 this many indexes are tried, because with more guesses a wrong value could match by chance.
 """
+
+FetchEntriesFunction = Callable[[int, int], Sequence[Entry]]
+"""A function that fetches the Raft log entries with the indexes lo to hi - 1 from another node. It may return only the
+first few of them, and raises KingbusError on failure.
+"""
+
+COMMON_ZSTD_LEVELS = (0, 1, 3, 9)
+"""The zstd levels that are tried, besides the configured level, to reproduce a corrupt Raft log record byte for byte. A
+segment file does not record which level was used.
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RepairEntryProvider:
+    """Supplies the data for repairing a Raft log: fetches entries from another node, and compresses and encrypts them
+    as the damaged file had them.
+
+    `level` is the zstd level, if it is known. The entries up to `start` are purged and cannot be fetched.
+    """
+
+    fetch: FetchEntriesFunction
+    keys: LogEncryptionKeyring
+    head_bytes: MetadataLengthFunction
+    level: int = 0
+    start: LogStart = field(default_factory=LogStart)
+
+    def iter_possible_record_bodies(
+        self, segment: Segment, entries: Sequence[Entry], nonce: bytes
+    ) -> Iterator[tuple[bytes, int]]:
+        """Yield each way in which these Raft log entries may have been stored in the file `segment`, as (bytes,
+        encoding flags), one for each likely zstd level. A repair compares the results with the surviving checksums.
+
+        All results are encrypted with the same nonce, so at most one of them may be written to disk. Raises
+        MissingEncryptionKeyError if the segment's key is missing.
+        """
+        header, one, cipher = segment.header, entries[0], None
+        if header.key_id:
+            self.keys.require_key(header.key_id, segment.path)
+            cipher = self.keys.get_segment_cipher(header.key_id, header.segment_id)
+        key = next((key for key in self.keys if key.key_id == header.key_id), None)
+        for level in dict.fromkeys((self.level, *COMMON_ZSTD_LEVELS)) if header.transforms else (0,):
+            if header.packed:
+                yield encode_entry_block(entries, self.head_bytes, level=level, cipher=cipher, nonce=nonce)[1:]
+                continue
+            packer = EntryEncoder(LogEncodingSettings(level=level, key=key), self.keys, lambda _: nonce)
+            is_command = one.type is EntryType.NORMAL and one.data
+            if is_command and (packed := packer.pack(one.data, None)):
+                body, _ = packer.finish(packed, header.segment_id, index=one.index, term=one.term, entry_type=one.type)
+                yield body, packed.flags
+            else:
+                yield one.data, 0
 
 
 class UnrepairableRecordError(CorruptRecordError):

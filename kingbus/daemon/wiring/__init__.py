@@ -7,7 +7,6 @@ Each module builds one group from the groups above it in this table. Nothing her
 | `consensus` | the transport and the Raft driver |
 | `retention` | the purger, and what members know about each other's replicas |
 | `security` | the cluster key and all certificates |
-| `files` | what watches the node's files, and applies their changes |
-| `control_plane` | the operations and their access, the features' additions, the journal, HTTP, the node's problems |
+| `control_plane` | operations and access, the features' additions, journal, HTTP, problems, the watch on the files |
 | `parts` | all of these in order, the channels, and the steps of the reconcile loop |
 """

@@ -1,8 +1,9 @@
 """Constructs a node's operator-facing components at startup: the admin API with its authentication, the HTTP servers,
-and the journal of cluster events.
+the journal of cluster events, and what watches the node's files and applies their changes.
 """
 
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -36,9 +37,13 @@ from kingbus.daemon.authentication import ClusterAuthRequirementTracker
 from kingbus.daemon.channels import ChannelManager
 from kingbus.daemon.config.credentials import Credentials
 from kingbus.daemon.config.shared_keys import digest_shared_keys
+from kingbus.daemon.configured.file_offers import FileOffers, Topic
 from kingbus.daemon.configured.given_password import PasswordDigestStore
 from kingbus.daemon.configured.initial import ConfiguredChannelCreator
+from kingbus.daemon.configured.node_files import FileWatcher, NodeFiles
 from kingbus.daemon.configured.reload import PasswordReloader
+from kingbus.daemon.configured.source_topic import SourcePasswordTopic, SourceTopic, password_subject
+from kingbus.daemon.configured.user_topic import UserTopic
 from kingbus.daemon.cpu import CpuReporter
 from kingbus.daemon.endpoints import HttpEndpoints
 from kingbus.daemon.features import Node
@@ -50,7 +55,6 @@ from kingbus.daemon.startup.sockets import BoundNodeSockets
 from kingbus.daemon.startup.start import OpenedNode
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.daemon.wiring.consensus import ConsensusComponents
-from kingbus.daemon.wiring.files import FileComponents
 from kingbus.daemon.wiring.retention import RetentionComponents
 from kingbus.daemon.wiring.security import SecurityComponents
 from kingbus.relay.source.reach.monitor import PROBE_RPC_METHOD as REACH_METHOD
@@ -58,6 +62,56 @@ from kingbus.relay.state.source_variables import SecureTransport, get_secure_tra
 from kingbus.transport.transport import Transport
 
 _READERS_NAMED_MAX: Final = 5
+
+
+class FileComponents:
+    """Builds the topics that the files describe, and keeps the channels' password trackers up to date."""
+
+    def __init__(
+        self,
+        opened: OpenedNode,
+        runner: BlockingCallRunner,
+        *,
+        consensus: ConsensusComponents,
+        security: SecurityComponents,
+        channels: ChannelManager,
+        reloading: PasswordReloader,
+        operations: AdminOperationRegistry,
+    ) -> None:
+        self._options = opened.options
+        self._channels = channels
+        self._reloading = reloading
+        self._taken: NodeFiles | None = None
+        self._sources = SourceTopic(channels.channels_by_name)
+        topics: list[Topic] = [
+            self._sources,
+            UserTopic(state=consensus.view.state, users=lambda: operations.users),
+            SourcePasswordTopic(channels.channels_by_name),
+        ]
+        self.offers = FileOffers(
+            FileWatcher(opened.options),
+            topics,
+            on_look=self._update_passwords,
+            node=consensus.node,
+            relays=opened.relay_state_machine,
+            keys=security.cluster_key_distributor,
+            transport=consensus.transport,
+            runner=runner,
+        )
+        security.rotation.resealers.append(self.offers.changes.reseal_notes)
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield the sources in which a command has overruled the files."""
+        return self._sources.find_differences(self.offers.is_settled)
+
+    def _update_passwords(self, files: NodeFiles) -> None:
+        for channel in self._channels.list_channels():
+            channel.source_password.set_noted(self.offers.is_settled(password_subject(channel.name)))
+        if files is not self._taken:
+            self._taken = files
+            options = replace(self._options, config=files.config, credentials=self._reloading.follow(files))
+            for channel in self._channels.list_channels():
+                channel.notice_files(options)
 
 
 class ControlPlane:

@@ -21,10 +21,10 @@ from kingbus.daemon.tls.admin_tls import build_admin_tls
 from kingbus.daemon.tls.certificates import (
     AuthorityFileWriter,
     CertificateProvider,
+    ClusterCaAccessor,
     NodeCertificateManager,
     SourceTlsFileReloader,
 )
-from kingbus.daemon.tls.cluster_authority import ClusterCaAccessor
 from kingbus.daemon.tls.listener_tls import ReplicaPortTlsManager
 from kingbus.daemon.tls.peer_tls import PeerTlsConnector
 from kingbus.daemon.tls.peer_trust import PeerCertificateRule
