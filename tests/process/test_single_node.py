@@ -308,7 +308,7 @@ def test_a_node_refuses_to_run_with_assertions_disabled(node: KingbusNode) -> No
 _TELLING_COLLECTIONS = """
 import atexit, gc, os, sys
 def tell(phase, info):
-    imported = hasattr(sys.modules.get("kingbus.daemon"), "main")
+    imported = hasattr(sys.modules.get("kingbus.daemon.process"), "main")
     os.write(2, b"collecting behind imports\\n" if imported else b"collecting in imports\\n")
 from kingbus.__main__ import main
 sys.argv = ["kingbus", *sys.argv[3:]]
