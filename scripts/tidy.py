@@ -32,7 +32,7 @@ PURE = (
     *(f"recover.search.{name}" for name in ("history", "table_history", "phrases")),
     *(f"recover.mistakes.{name}" for name in ("programs", "schema_changes")),
     "failover.problems",
-    *(f"failover.{name}" for name in ("fitness", "likeness", "guard.reasons", "guard.rule")),
+    *(f"failover.{name}" for name in ("fitness", "likeness", "guard.readiness", "guard.reasons", "guard.rule")),
 )
 """These decide, and know no sockets, files or clocks."""
 TAKES_A_GENERATOR = "raft.config"

@@ -7,7 +7,7 @@ operator helps and no other fault ends.
 from functools import cache
 from typing import Final
 
-from kingbus.failover.guard.rule import Login
+from kingbus.failover.guard.readiness import Login
 from kingbus.failover.node.models import GuardReport
 from kingbus.failover.node.readiness import combine_reports
 from kingbus.relay.source.reach.contact import SourceContact

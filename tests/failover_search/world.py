@@ -8,6 +8,7 @@ from kingbus.admin.health.next_step import Plan
 from kingbus.base.pb.command_pb2 import SourceChoice
 from kingbus.cli.features import registered
 from kingbus.failover.guard import rule
+from kingbus.failover.guard.readiness import assess_failover_readiness
 from kingbus.failover.guard.witness import CommitSafety, SemiSyncEvidence
 from kingbus.failover.promotion.observations import PromotionStepKind
 from kingbus.failover.shared.observations import PromotionRecord
@@ -91,7 +92,7 @@ class Scenario:
     """Whether commits that begin to wait do so for seconds before the next step."""
     has_stalls: bool = False
     """Whether guards may stall; see `stalls`."""
-    assess_readiness: Callable[..., tuple[str, FailoverObstacle | None]] = rule.assess_failover_readiness
+    assess_readiness: Callable[..., tuple[str, FailoverObstacle | None]] = assess_failover_readiness
     choose_step: Callable[..., Plan] | None = None
     """If set, the operator does what this function says; see `advice`."""
     guards: int = 1

@@ -3,7 +3,8 @@
 | module | contains |
 |---|---|
 | `reasons` | why one candidate is promoted and the others are not, in words |
-| `rule` | every decision, and whether the guard could replace and reopen the source; pure |
+| `rule` | every decision; pure |
+| `readiness` | whether the guard could replace and reopen the source; pure |
 | `runner` | reports to the leader, and promotes |
 | `home` | holds back the guard of a cloned machine |
 | `start_watch` | reads how this machine's servers would start and stop, and their free space |

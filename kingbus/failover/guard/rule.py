@@ -4,32 +4,26 @@
 database server in its recorded role. The first rule that matches wins. The procedure that carries out a decision checks
 everything again, and the cluster's leader refuses an automatic promotion unless the source is unreachable and the relay
 has all its confirmed commits.
-
-`assess_failover_readiness` decides whether a guard could do all that the source's next fault asks of it. A guard
-replaces a source that dies, and reopens a source that restarts. That answer is only reported. A guard that is not ready
-still does whatever the other rules allow.
 """
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
 from kingbus.base.api_types import GuardViewData
-from kingbus.base.errors import KingbusError
 from kingbus.failover.fitness import PromotionObstacleKind, channel_connects_to
-from kingbus.failover.shared import observations, relay_users, rights
+from kingbus.failover.shared import observations, relay_users
 from kingbus.mysql.servers.attachment import KEPT_NET_TIMEOUT_SECONDS_MAX
 from kingbus.mysql.servers.facts import DatabaseServerFacts
 from kingbus.mysql.servers.replica_status import ReplicaStatus
 from kingbus.mysql.servers.semi_sync import iter_unsafe_semi_sync_settings
-from kingbus.relay.source.choice.ranking import READY_BACKLOG_SECONDS_MAX, PromotionAssessment, rank_for_failover
+from kingbus.relay.source.choice.ranking import PromotionAssessment, rank_for_failover
 from kingbus.relay.state.choice import count_gtids_of_other_servers
 from kingbus.relay.state.failover_obstacles import (
     FailoverObstacle,
     FailoverObstacleKind,
     cool_down_obstacle,
-    not_reopened_obstacle,
     read_obstacle,
 )
 from kingbus.relay.state.instances import ROLE_FORMER_SOURCE, ROLE_SEEDING, ROLE_SOURCE, DatabaseInstance
@@ -37,8 +31,6 @@ from kingbus.relay.state.promotion import OPEN, PROMOTION_BEGUN, PROMOTION_CALLI
 
 _CONNECTION_ERRORS: Final = frozenset((2003, 2005, 2013))
 """The client library's errors for no connection, an unknown host and a lost connection."""
-
-_READ_ONLY: Final = frozenset({"read_only"})
 
 
 class GuardAction(Enum):
@@ -356,62 +348,3 @@ def _should_enable_semi_sync(facts: DatabaseServerFacts) -> bool:
         is_off_by_hand = semi_sync.variable_name_for("enabled") in facts.set_by_hand | facts.persisted_semi_sync
         return not is_off_by_hand
     return any(iter_unsafe_semi_sync_settings(semi_sync, is_in_group=False))
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Login:
-    """A guard's latest new login at a server: its `facts`, its `error`, or neither if untried."""
-
-    facts: DatabaseServerFacts | None = None
-    error: str = ""
-
-
-def assess_failover_readiness(
-    view: GuardViewData, judgements: Sequence[PromotionAssessment], source: Login, *, cool_down: float
-) -> tuple[str, FailoverObstacle | None]:
-    """Return the replica that could replace the source at once and None, or "" and the obstacle."""
-    fit, obstacle = rank_promotable_replicas(view, judgements, cool_down=cool_down)
-    if not fit:
-        return "", obstacle
-    if view["reach"] != "lost" and (why := _why_not_reopened(view, source)):
-        return "", not_reopened_obstacle(why)
-    best = next(each for each in judgements if each.address == fit[0])
-    if best.verdict == "behind" and best.seconds_behind is None:
-        text = f"{best.address} receives nothing from the relay, so its lag is unknown"
-        return "", FailoverObstacle(FailoverObstacleKind.NO_CANDIDATE, text)
-    if (best.seconds_behind or 0) > READY_BACKLOG_SECONDS_MAX:
-        return "", FailoverObstacle(
-            FailoverObstacleKind.NO_CANDIDATE,
-            f"{best.address} would first need over {READY_BACKLOG_SECONDS_MAX} s for its backlog "
-            "of unapplied transactions" + (f"; {best.reason} ({best.hint})" if best.trouble and best.hint else ""),
-        )
-    return best.address, None
-
-
-def seems_replica(view: GuardViewData, facts: DatabaseServerFacts) -> bool:
-    """Tell whether a guard would take the source for a replica, once it restarts read-only."""
-    return is_source_a_read_only_replica(view, replace(facts, guards=_READ_ONLY))
-
-
-def is_login_outdated(view: GuardViewData, login: Login) -> bool:
-    """Tell whether a login is untried, has failed, or shows a channel that may be gone by now."""
-    return login.facts is None or (bool(login.facts.links) and seems_replica(view, login.facts))
-
-
-def _why_not_reopened(view: GuardViewData, login: Login) -> str:
-    source = view["source"]
-    if login.error:
-        why = login.error.removeprefix(f"{source}: ")
-        return f"the guard cannot log in{'' if source in why else f' at {source}'}: {why}"
-    if login.facts is None:
-        return f"the guard has not checked its login at {source} yet"
-    try:
-        login.facts.require_privileges(rights.SET_READ_ONLY_PRIVILEGES)
-    except KingbusError as error:
-        return f"for the guard, {error.explain()}"
-    if seems_replica(view, login.facts):
-        record = view["promotion"]
-        if record is not None and record["state"] in OPEN:
-            return f"the promotion of {record['candidate']} must end first"
-        return f"a guard would take {source} for a replica of another server"
-    return ""

@@ -28,6 +28,7 @@ from kingbus.failover.guard import rule, takeover
 from kingbus.failover.guard.comparer import TURN_SECONDS, Comparer, Reviewer, ServerState
 from kingbus.failover.guard.failures import FailureReporter, is_on_record, keep_reporting_candidate_choice
 from kingbus.failover.guard.home import HomeBoundConnection, MachineNote
+from kingbus.failover.guard.readiness import Login, assess_failover_readiness
 from kingbus.failover.guard.reasons import explain_candidate_choice
 from kingbus.failover.guard.rule import Action, GuardAction
 from kingbus.failover.guard.start_watch import VOLUME_CHECK_SECONDS, StartWatch, explain_lack_of_space
@@ -661,10 +662,10 @@ class Guard:
     def _find_failover_target_or_obstacle(self, view: GuardViewData) -> tuple[str, FailoverObstacle | None]:
         """Return the replica that a failover would promote now and None, or "" and the obstacle."""
         source = self._watchers.get(view["source"])
-        return rule.assess_failover_readiness(
+        return assess_failover_readiness(
             view,
             self._assess_promotion_candidates(view),
-            source.login if source else rule.Login(),
+            source.login if source else Login(),
             cool_down=self._options.cool_down_seconds,
         )
 

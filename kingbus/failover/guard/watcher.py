@@ -26,7 +26,7 @@ from kingbus.failover.channel import locks
 from kingbus.failover.fitness import FitnessMemory
 from kingbus.failover.guard import rule
 from kingbus.failover.guard.glance import DUMP_VARIABLES, Glancer
-from kingbus.failover.guard.rule import Login, is_login_outdated
+from kingbus.failover.guard.readiness import Login, is_login_outdated
 from kingbus.failover.guard.start_watch import read_own_data_directory
 from kingbus.failover.guard.steps import GuardStepExecutor, is_server_recorded
 from kingbus.failover.guard.witness import SemiSyncEvidence, SemiSyncEvidenceFile

@@ -5,14 +5,12 @@ from dataclasses import asdict, replace
 
 import pytest
 
+from kingbus.failover.guard.readiness import Login, assess_failover_readiness, is_login_outdated
 from kingbus.failover.guard.rule import (
     Action,
     GuardAction,
-    Login,
-    assess_failover_readiness,
     decide_failover,
     decide_server_action,
-    is_login_outdated,
     is_server_action_outdated,
     rank_promotable_replicas,
 )
