@@ -10,6 +10,7 @@ import re
 import ssl
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import KW_ONLY, dataclass
 from typing import TYPE_CHECKING, Final
 
 import trio
@@ -38,29 +39,23 @@ EVENTS_PER_POST: Final = 100
 _log = get_logger("journal")
 
 
+@dataclass(eq=False, repr=False)
 class ClusterEventWebhook:
     """Posts the cluster's events (`kingbus events`) as JSON to the webhook `url`. `token`, if given, is sent as a
     bearer token.
     """
 
-    def __init__(
-        self,
-        url: str,
-        *,
-        token: Secret | None,
-        cluster_id: str,
-        leadership: LeadershipTracker,
-        state: Callable[[], RelayState],
-        clock: Callable[[], float] = time.time,
-    ) -> None:
-        self._url = url
+    url: str
+    _: KW_ONLY
+    token: Secret | None
+    cluster_id: str
+    leadership: LeadershipTracker
+    state: Callable[[], RelayState]
+    clock: Callable[[], float] = time.time
+
+    def __post_init__(self) -> None:
         # Messages show only the URL's origin, because services like Slack have a secret in the path.
-        self._origin = re.sub(r"(//[^/?#]*).*", r"\1", url)
-        self._token = token
-        self._cluster_id = cluster_id
-        self._leadership = leadership
-        self._state = state
-        self._clock = clock
+        self._origin = re.sub(r"(//[^/?#]*).*", r"\1", self.url)
         self._problem = ""
 
     def problems(self) -> Iterator[Problem]:
@@ -81,22 +76,22 @@ class ClusterEventWebhook:
         # Import httpx only here, because the import takes 100 ms and most nodes have no webhook.
         import httpx
 
-        token = f"Bearer {self._token.reveal()}".strip().encode() if self._token else b""
+        token = f"Bearer {self.token.reveal()}".strip().encode() if self.token else b""
         headers = {b"authorization": token} if token else {}
         context = await trio.to_thread.run_sync(_create_webhook_tls_context)
         async with httpx.AsyncClient(timeout=WEBHOOK_REPLY_SECONDS_MAX, headers=headers, verify=context) as client:
             while True:
-                term = await self._leadership.wait_ready()
+                term = await self.leadership.wait_ready()
                 await self._post_events_while_leader(client, term)
                 # Clear the webhook's error once this node is no longer the Raft leader, because it stops posting and
                 # would otherwise report that error forever.
                 self._problem = ""
 
     async def _post_events_while_leader(self, client: httpx.AsyncClient, term: int) -> None:
-        sent = int((self._clock() - RESEND_AFTER_ELECTION_SECONDS) * 1e6)
+        sent = int((self.clock() - RESEND_AFTER_ELECTION_SECONDS) * 1e6)
         backoff = ExponentialBackoff(2 * JOURNAL_POLL_SECONDS, WEBHOOK_RETRY_DELAY_SECONDS_MAX)
-        while self._leadership.term == term:
-            held = self._state().journal
+        while self.leadership.term == term:
+            held = self.state().journal
             waiting = [line for line in held if line.time > sent][:EVENTS_PER_POST]
             if waiting and await self._post_events(
                 client, select_journal_entries(waiting, after=sent, limit=EVENTS_PER_POST)
@@ -107,14 +102,14 @@ class ClusterEventWebhook:
             if not waiting:
                 backoff.reset()
             with trio.move_on_after(backoff.next_delay() if waiting else JOURNAL_POLL_SECONDS):
-                await self._leadership.wait_lost(term)
+                await self.leadership.wait_lost(term)
 
     async def _post_events(self, client: httpx.AsyncClient, events: list[JournalData]) -> bool:
         import httpx
 
-        body = {"cluster_id": self._cluster_id, "events": [each.model_dump() for each in events]}
+        body = {"cluster_id": self.cluster_id, "events": [each.model_dump() for each in events]}
         try:
-            async with client.stream("POST", self._url, json=body) as answer:
+            async with client.stream("POST", self.url, json=body) as answer:
                 problem = "" if answer.is_success else f"status {answer.status_code}"
         # Hide the text of httpx's LocalProtocolError, because it quotes the invalid Authorization header and thus the
         # webhook's token.
