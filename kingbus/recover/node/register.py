@@ -3,10 +3,9 @@
 from kingbus.admin.service.additions import Additions
 from kingbus.daemon.features import Feature, Node
 from kingbus.recover.node.expiry import RecoveryExpiryManager
-from kingbus.recover.node.find_routes import BinlogSearchRoutes
+from kingbus.recover.node.find_routes import BinlogSearchRoutes, find_table_names_in_log
 from kingbus.recover.node.range_routes import BinlogRangeRoutes
 from kingbus.recover.node.recoveries import RecoveryOperations, RecoveryUserStore
-from kingbus.recover.node.table_names import find_table_names_in_log
 
 
 def register() -> Feature:
